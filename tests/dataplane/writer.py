@@ -7,12 +7,15 @@ import time
 from typing import Self
 
 import valkey
+import valkey.exceptions
 
 from tests.dataplane import scenes
 from tests.dataplane.background import Background
 from tests.dataplane.servers import Fleet
 
-PAUSE_S = 0.002
+PAUSE_S, NOBODY_S = 0.002, 0.02
+#: What a client hears of servers that are away. Where it finds none at all, that is no ValkeyError.
+AWAY = (valkey.ValkeyError, valkey.exceptions.ValkeyClusterException)
 
 
 class Writer(Background):
@@ -24,7 +27,7 @@ class Writer(Background):
     def __init__(self, fleet: Fleet) -> None:
         super().__init__()
         self._fleet = fleet
-        self._begun = threading.Event()
+        self._written = threading.Event()
         self.acknowledged: dict[str, str] = {}
 
     def lost(self) -> list[str]:
@@ -32,9 +35,14 @@ class Writer(Background):
         found = scenes.read(self._fleet, list(self.acknowledged))
         return [key for key, value in self.acknowledged.items() if found[key] != value]
 
+    def await_a_write(self) -> None:
+        """Returns when one more was acknowledged."""
+        self._written.clear()
+        assert self._written.wait(20), "no write is acknowledged"
+
     def __enter__(self) -> Self:
         super().__enter__()
-        assert self._begun.wait(20), "the first write was never acknowledged"
+        self.await_a_write()
         return self
 
     def _run(self) -> None:
@@ -42,6 +50,7 @@ class Writer(Background):
         while not self._ending.is_set():
             client = self._connected()
             if client is None:
+                time.sleep(NOBODY_S)
                 continue
             try:
                 while not self._ending.is_set():
@@ -49,9 +58,9 @@ class Writer(Background):
                     key, value = f"written:{number}", str(number)
                     client.set(key, value)
                     self.acknowledged[key] = value
-                    self._begun.set()
+                    self._written.set()
                     time.sleep(PAUSE_S)
-            except valkey.ValkeyError:
+            except AWAY:
                 continue
             finally:
                 client.close()
@@ -62,6 +71,6 @@ class Writer(Background):
                 return valkey.ValkeyCluster(
                     host=endpoint.address, port=endpoint.port, password=self._fleet.password, socket_timeout=2
                 )
-            except valkey.ValkeyError:
+            except AWAY:
                 continue
         return None
