@@ -5,6 +5,9 @@ from __future__ import annotations
 import pytest
 
 from tests.dataplane.servers import LINES
+from tests.unit.lifecycle.conftest import fake
+
+__all__ = ["fake"]
 
 
 @pytest.fixture(params=LINES)

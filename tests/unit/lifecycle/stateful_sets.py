@@ -21,6 +21,7 @@ class StatefulSets:
 
     `broken`: of a revision, the reason and message with which its Pods never start; ("", "") where they do. `nodes`:
     where members' Pods are put, `{"s0-0": "node1"}`, of those that it names. `gone`: the members that are not to be.
+    `volumes`: a new Pod finds the files of the former one.
     """
 
     fake: FakeApi
@@ -28,6 +29,7 @@ class StatefulSets:
     broken: Callable[[str], tuple[str, str]] = lambda _revision: ("", "")
     nodes: dict[str, str] = field(default_factory=dict[str, str])
     gone: set[Member] = field(default_factory=set[Member])
+    volumes: bool = False
     made: list[Member] = field(default_factory=list[Member])
     _stop: threading.Event = field(default_factory=threading.Event)
     _thread: threading.Thread | None = None
@@ -91,6 +93,13 @@ class StatefulSets:
                 revision = self.fake.objects[f"{SETS}/sessions-s{member.shard}"]["status"]["updateRevision"]
                 self.fleet.servers[member].kill()
                 if not self.broken(revision)[0]:
-                    self.fleet.start(member)
+                    self._start(member)
                 self.made.append(member)
                 self.publish(member, revision)
+
+    def _start(self, member: Member) -> None:
+        if self.volumes:
+            self.fleet.servers[member].line = self.fleet.line
+            self.fleet.resume(member)
+        else:
+            self.fleet.start(member)

@@ -12,7 +12,7 @@ import pytest
 import valkey
 
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.pods_made import PODS, SETS, workload
+from tests.unit.kube.pods_made import PODS, SETS, pod, workload
 from tests.unit.lifecycle.test_topology import LEASE, OWNER, REPLICAS, SHARDS, STATUS, Scene, scene
 from valkeyctl.dataplane import Member
 from valkeyctl.dataplane.errors import Blocked
@@ -61,6 +61,9 @@ def scale(scene: Scene, replicas: int, *shards: int) -> None:
         members = [member for member in EVERY if member.shard == shard]
         if replicas:
             scene.fleet.resume(*members)
+            for member in members:
+                address = scene.fleet.servers[member].address
+                scene.fake.put(f"{PODS}/sessions-{member}", pod(shard, member.ordinal, podIP=address))
             continue
         scene.fleet.stop(*members)
         for member in members:
@@ -131,10 +134,10 @@ def test_a_primary_whose_label_may_not_be_put_back_is_not_left_running(
 ) -> None:
     scene, outs = formed
     monkeypatch.setattr(pausing, "WHOLE_S", 1.0)
-    pod = str(outs["primaries"]["s0"])
-    del scene.fake.objects[f"{PODS}/{pod}"]["metadata"]["labels"]["valkeyctl/shard"]
+    name = str(outs["primaries"]["s0"])
+    del scene.fake.objects[f"{PODS}/{name}"]["metadata"]["labels"]["valkeyctl/shard"]
     scene.fake.fault = lambda method, path: 403 if method == "PATCH" and "/pods/" in path else None
-    with pytest.raises(Blocked, match=f"{pod}.* run, and no primary of their shard answers"):
+    with pytest.raises(Blocked, match=f"{name}.* run, and no primary of their shard answers"):
         prepare(scene, paused=True)
 
 
@@ -211,7 +214,6 @@ def test_paused_and_back_with_the_same_members(formed: tuple[Scene, dict[str, An
     assert prepare(scene, paused=False)
     assert not told_agents(scene).paused, "the agents may help from the first Pod on"
     scale(scene, 2)
-    scene.publish()
     again = scene.props(persistent=True)
     assert TopologyProvider().diff("id", paused, again).changes is True
     back = TopologyProvider().update("id", paused, again).outs

@@ -82,13 +82,20 @@ class Stage:
 
 
 def stages(
-    fake: FakeApi, shards: int, replicas: int, line: str = "9.1", nodes: Mapping[str, str] | None = None
+    fake: FakeApi,
+    shards: int,
+    replicas: int,
+    line: str = "9.1",
+    nodes: Mapping[str, str] | None = None,
+    *,
+    volumes: bool = False,
 ) -> Iterator[Stage]:
     fake.put(SECRET, {"data": {"password": base64.b64encode(PASSWORD.encode()).decode()}})
     spec = Spec("sessions", shards, replicas, planned_layout(shards))
-    with Fleet(spec, line, password=PASSWORD, namespace="valkey") as fleet:
+    options = {"appendonly": "yes"} if volumes else {}
+    with Fleet(spec, line, options, password=PASSWORD, namespace="valkey") as fleet:
         fleet.start()
-        sets = StatefulSets(fake, fleet)
+        sets = StatefulSets(fake, fleet, volumes=volumes)
         sets.nodes.update(nodes or {})
         sets.declare(GOOD)
         for member in fleet.spec.members:

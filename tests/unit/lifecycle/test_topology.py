@@ -7,6 +7,7 @@ import json
 import threading
 import time
 from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
@@ -97,13 +98,21 @@ class Scene:
         return [o for path, o in self.fake.objects.items() if "/events/" in path]
 
 
-@pytest.fixture
-def scene(fake: FakeApi) -> Iterator[Scene]:
+@contextmanager
+def running(fake: FakeApi, line: str = "9.1", options: Mapping[str, str] | None = None) -> Iterator[Scene]:
+    """Servers that know nothing yet, and their password's Secret."""
     encoded = base64.b64encode(PASSWORD.encode()).decode()
     fake.put(SECRET, {"data": {"password": encoded}})
-    with Fleet(Spec("sessions", SHARDS, REPLICAS, planned_layout(SHARDS)), "9.1", password=PASSWORD) as fleet:
+    spec = Spec("sessions", SHARDS, REPLICAS, planned_layout(SHARDS))
+    with Fleet(spec, line, options or {}, password=PASSWORD) as fleet:
         fleet.start()
         yield Scene(fake, fleet)
+
+
+@pytest.fixture
+def scene(fake: FakeApi) -> Iterator[Scene]:
+    with running(fake) as made:
+        yield made
 
 
 def test_it_forms_tells_and_is_then_without_change(scene: Scene, capsys: pytest.CaptureFixture[str]) -> None:

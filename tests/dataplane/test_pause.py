@@ -1,0 +1,97 @@
+"""Into a pause and out of it under a writer, by an `up` that is killed after each of its steps in turn."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+from itertools import count
+from typing import Any
+
+import pytest
+
+from tests.dataplane import scenes
+from tests.dataplane.killing import Killer
+from tests.dataplane.test_scale import fill
+from tests.dataplane.writer import Writer
+from tests.unit.kube.fake_api import FakeApi
+from tests.unit.lifecycle.test_pausing import prepare, scale, takes_writes, told_agents
+from tests.unit.lifecycle.test_topology import REPLICAS, SHARDS, Scene, running
+from valkeyctl.dataplane import Member
+from valkeyctl.lifecycle import paused as resting
+from valkeyctl.lifecycle import pausing
+from valkeyctl.lifecycle.topology import TopologyProvider
+
+#: All that is written on the way, to the servers and to Kubernetes, but for the StatefulSets.
+WRITES = {
+    pausing: ("tell_paused", "write_status", "tell_settings", "hold_writes", "release_writes"),
+    resting: ("write_status", "write_declared"),
+}
+
+
+@dataclass
+class Stack:
+    """An instance with volumes, and what Pulumi's state has of it: nothing of an `up` that was killed."""
+
+    scene: Scene
+    killer: Killer
+    outs: dict[str, Any]
+
+    def up(self, *, paused: bool) -> None:
+        """The resources in Pulumi's order: `Prepare`, each StatefulSet that has another size, the topology."""
+        prepare(self.scene, paused=paused)
+        for shard in range(SHARDS):
+            if (Member(shard, 0) in self.scene.fleet.directory()) == paused:
+                scale(self.scene, 0 if paused else 1 + REPLICAS, shard)
+                self.killer.step("scale")
+        inputs = self.scene.props(persistent=True, paused=paused, timeout_s=scenes.DEADLINE_S)
+        self.outs = TopologyProvider().update("valkey/sessions", self.outs, inputs).outs or {}
+
+    def assert_is(self, *, paused: bool) -> None:
+        """As declared, to Pulumi, to the agents and to clients."""
+        assert self.outs["phase"] == self.scene.status["phase"] == ("Paused" if paused else "Ready")
+        assert told_agents(self.scene).paused is paused
+        assert not prepare(self.scene, paused=paused), "another `up` has nothing to do"
+        if not paused:
+            assert all(takes_writes(self.scene, self.scene.primary(self.outs, shard)) for shard in range(SHARDS))
+
+
+@pytest.mark.parametrize("revert", [False, True], ids=["resumed", "reverted"])
+@pytest.mark.parametrize(
+    ("pauses", "steps"),
+    [
+        (True, {"tell_paused", "write_status", "tell_settings", "hold_writes", "scale", "write_declared"}),
+        (False, {"tell_paused", "write_status", "release_writes", "scale"}),
+    ],
+    ids=["on the way down", "on the way up"],
+)
+def test_killed_after_any_step_the_next_up_ends_it_and_nothing_is_lost(
+    fake: FakeApi, monkeypatch: pytest.MonkeyPatch, line: str, steps: set[str], *, pauses: bool, revert: bool
+) -> None:
+    """The even steps on one line of servers and the odd ones on the other, and the other way round where it is
+    reverted: each line comes to every step, and so does each way to go on.
+    """
+    # No agents are here, who would bring members together that came back with new addresses.
+    monkeypatch.setattr(pausing, "WHOLE_S", 2.0)
+    killer = Killer()
+    for module, names in WRITES.items():
+        for name in names:
+            monkeypatch.setattr(module, name, killer.counting(getattr(module, name)))
+    with running(fake, line, {"appendonly": "yes"}) as scene:
+        scene.publish()
+        stack = Stack(scene, killer, scene.create(persistent=True))
+        keys, ids, layout = fill(scene.fleet), scene.fleet.ids(), stack.outs["layout"]
+        with Writer(scene.fleet) as writer:
+            for after in count(1 if (line == "9.1") == revert else 2, 2):
+                stack.up(paused=not pauses)
+                if pauses:
+                    writer.await_a_write()
+                if not killer.kills(partial(stack.up, paused=pauses), after=after):
+                    break
+                stack.up(paused=pauses != revert)
+                stack.assert_is(paused=pauses != revert)
+            stack.up(paused=False)
+            writer.await_a_write()
+        assert set(killer.steps) == steps
+        assert (scene.fleet.ids(), stack.outs["layout"]) == (ids, layout)
+        assert writer.lost() == []
+        assert scenes.read(scene.fleet, list(keys)) == keys

@@ -1,0 +1,59 @@
+"""From Valkey 8.1 to 9.1 under a writer, by an `up` that is killed after each of its steps."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+import pytest
+
+from tests.dataplane import scenes
+from tests.dataplane.killing import Killer
+from tests.dataplane.test_scale import fill
+from tests.dataplane.writer import Writer
+from tests.unit.kube.fake_api import FakeApi
+from tests.unit.lifecycle.test_rollout import Stage, prepared, stages
+from tests.unit.lifecycle.test_upgrade_and_scale import NEW, declare_newer, lines
+from valkeyctl.lifecycle.account import Account
+from valkeyctl.lifecycle.prepare import PrepareProvider
+
+SHARDS, MOST_KILLS = 3, 100
+
+
+def may_be_taken_back(stage: Stage, *, volumes: bool) -> bool:
+    """Whether the preview of the older version passes."""
+    olds, news = (prepared(stage, version=version, persistent=volumes) for version in ("9.1.2", "8.1.8"))
+    return PrepareProvider().check(olds, news).failures == []
+
+
+@pytest.mark.parametrize("volumes", [False, True], ids=["in memory", "on volumes"])
+def test_an_upgrade_that_is_killed_after_each_step_is_finished_and_loses_nothing(
+    fake: FakeApi, monkeypatch: pytest.MonkeyPatch, *, volumes: bool
+) -> None:
+    killer, keep, taken = Killer(), Account.keep, list[str]()
+
+    def keep_as_a_step(account: Account, told: Sequence[str]) -> None:
+        keep(account, told)
+        taken.extend(told)
+        if told:
+            killer.step(told[0])
+
+    for stage in stages(fake, SHARDS, 1, "8.1", volumes=volumes):
+        keys, layout = fill(stage.fleet), stage.outs["layout"]
+        monkeypatch.setattr(Account, "keep", keep_as_a_step)
+        declare_newer(stage, SHARDS)
+        up = partial(stage.update, workload_revision=NEW, version="9.1.2", persistent=volumes)
+        with Writer(stage.fleet) as writer:
+            kills = 0
+            while killer.kills(up, after=1):
+                kills += 1
+                assert kills < MOST_KILLS, taken
+                writer.await_a_write()
+                if any("role over" in step for step in taken):
+                    assert not may_be_taken_back(stage, volumes=volumes), "a newer server has taken writes"
+        assert kills >= 3 * SHARDS, "in each shard the replica, the role, and the former primary"
+        assert sum("replace its Pod" in step for step in taken) == 2 * SHARDS, "no Pod twice"
+        assert (stage.outs["phase"], stage.outs["layout"]) == ("Ready", layout)
+        assert lines(stage) == {"9.1."}
+        assert writer.lost() == []
+        assert scenes.read(stage.fleet, list(keys)) == keys
