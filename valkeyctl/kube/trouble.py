@@ -133,9 +133,7 @@ def _advice(same: Sequence[PodFacts]) -> Iterator[str]:
         for node in sorted({one.node for one in same}):
             yield f"bring node {node} back; where it is gone for good, `kubectl delete node {node}` frees its Pods"
     elif fact.reason in (SCALED_DOWN, NO_WORKLOAD):
-        yield "run `pulumi up --refresh`: it puts back what is declared"
-        if fact.reason == NO_WORKLOAD and not _is_sentinel(fact):
-            yield "what had no volumes comes back empty, which takes `allowDataLoss: true` where no copy is left"
+        yield from _advice_on_the_workload(fact)
     elif fact.reason == NOT_SELECTED:
         labels, pods = " ".join(fact.lacks), " ".join(one.pod for one in same)
         command = f"kubectl -n {fact.namespace} label --overwrite pod {pods} {labels}"
@@ -150,6 +148,15 @@ def _advice(same: Sequence[PodFacts]) -> Iterator[str]:
         yield from _advice_on_the_overdue(same)
     elif fact.reason in _STARTS_NOT:
         yield _advice_on_a_crash(fact)
+
+
+def _advice_on_the_workload(fact: PodFacts) -> Iterator[str]:
+    """Of a StatefulSet that somebody has scaled, or deleted."""
+    yield "run `pulumi up --refresh`: it puts back what is declared"
+    if fact.orphaned:
+        yield "leave the Pods that are still there as they are: they are taken up again, with their data"
+    elif fact.reason == NO_WORKLOAD and not _is_sentinel(fact):
+        yield "what had no volumes comes back empty, which takes `allowDataLoss: true` where no copy is left"
 
 
 def _advice_on_the_overdue(same: Sequence[PodFacts]) -> Iterator[str]:
