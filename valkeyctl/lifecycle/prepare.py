@@ -73,6 +73,7 @@ class PrepareProvider(Provider):
                 checks.refuse_unsafe_changes(olds, inputs, running)
                 checks.refuse_older_servers(olds, inputs)
             checks.look_at_certificate(inputs, planning=True)
+            checks.warn_of_missing_classes(olds, inputs)
         return inputs
 
     def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:

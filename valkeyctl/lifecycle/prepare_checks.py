@@ -47,6 +47,7 @@ from valkeyctl.lifecycle.present import refuse_downgrade, refuse_other_password
 from valkeyctl.lifecycle.props import Place, Props, is_unknown, place_of
 from valkeyctl.lifecycle.provider import urns
 from valkeyctl.lifecycle.session import api_of
+from valkeyctl.lifecycle.storage_classes import missing_classes
 from valkeyctl.lifecycle.volumes import as_volumes_have_it, refuse_other_than_there, refuse_without_last_primaries
 from valkeyctl.lifecycle.ways import server_of, way_of
 
@@ -128,6 +129,12 @@ def warn_of_taking_over(news: Props, found: Mapping[Wanted, Object]) -> None:
             "That is right where the state was lost, and with `--replace`. If it is another person's, choose another "
             "name for your stack, or share a backend."
         )
+
+
+def warn_of_missing_classes(olds: Props, news: Props) -> None:
+    """Warns where new volumes are of a StorageClass that isn't there."""
+    for line in missing_classes(api_of(place_of(news)), olds, news):
+        engine().warn(line)
 
 
 def refuse_unsafe_changes(olds: Props, news: Props, running: Sequence[Object]) -> None:
