@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.versions import numbers_of
+from valkeyctl.kube.labels import FAILOVER, REPLICA
 from valkeyctl.lifecycle.props import Props, is_unknown
 
 NO_LIMIT = 0
@@ -20,12 +22,18 @@ _WATCHING = {
     "parallel_syncs": "parallelSyncs",
 }
 """Of what is declared to Sentinels, the numbers by which they watch, and what a stack config calls them."""
+_WHO_FAILS_OVER = {
+    (REPLICA, FAILOVER): "Sentinels watch it from then on",
+    (FAILOVER, REPLICA): "no Sentinel watches it any more; clients that ask them have to use the Service `-rw`",
+}
+"""What an instance can become in place, from → to, and what clients notice of it."""
 
 
 def foretell(olds: Props, news: Props) -> Iterator[str]:
     """A line for each thing that the properties of a `Prepare` tell by themselves; none for an instance that is new."""
     if olds:
-        yield from filter(None, (_less_memory(olds, news), _more_copies(olds, news)))
+        tellers = (_another_architecture, _another_version, _less_memory, _more_copies, _fewer_shards)
+        yield from filter(None, (tell(olds, news) for tell in tellers))
 
 
 def foretell_settings(olds: Props, news: Props) -> Iterator[str]:
@@ -70,6 +78,34 @@ def foretell_sentinels(olds: Props, news: Props) -> Iterator[str]:
 
 def _first(names: Sequence[str]) -> str:
     return ", ".join(names[:_SHOWN]) + (f" and {len(names) - _SHOWN} more" if len(names) > _SHOWN else "")
+
+
+def _another_architecture(olds: Props, news: Props) -> str:
+    had, gets = str(olds.get("architecture")), str(news.get("architecture"))
+    then = _WHO_FAILS_OVER.get((had, gets))
+    return f"go from `{had}` to `{gets}`, with data, volumes and Services: {then}" if then else ""
+
+
+def _another_version(olds: Props, news: Props) -> str:
+    """Where both images tell one. From when on there is no way back: see `downgrade`."""
+    had, gets = (str(told.get("version") or "") for told in (olds, news))
+    before, after = numbers_of(had), numbers_of(gets)
+    if before is None or after is None or had == gets:
+        return ""
+    if after <= before:
+        return f"go from Valkey {had} to {gets}"
+    who = "a server" if news.get("persistent") else "a primary"
+    return f"upgrade from Valkey {had} to {gets}, with the data: there is no way back once {who} runs it"
+
+
+def _fewer_shards(olds: Props, news: Props) -> str:
+    """Where their slots go, the `Topology` tells."""
+    had, gets = olds.get("shards"), news.get("shards")
+    if had is None or gets is None or is_unknown([had, gets]) or int(gets) >= int(had):
+        return ""
+    leaving = _first([f"s{shard}" for shard in range(int(gets), int(had))])
+    volumes = "; volumes stay or go by `reclaimPolicy`" if news.get("storage") else ""
+    return f"delete the Pods of {leaving}, last of all, when they have no slot and no key any more{volumes}"
 
 
 def _less_memory(olds: Props, news: Props) -> str:

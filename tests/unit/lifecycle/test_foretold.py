@@ -1,5 +1,6 @@
 """A preview says what a lower `maxmemory` does to the data, who gets a copy of it, and how settings change."""
 
+import re
 from typing import Any
 
 import pytest
@@ -63,7 +64,7 @@ def sized(replicas: Any, shards: Any = 3.0, **more: Any) -> dict[str, Any]:
     ],
 )
 def test_new_copies_are_told(olds: dict[str, Any], news: dict[str, Any], told: str) -> None:
-    (line,) = foretell(olds, news)
+    (line,) = (line for line in foretell(olds, news) if line.startswith("add "))
     assert told in line
 
 
@@ -79,6 +80,39 @@ def test_new_copies_are_told(olds: dict[str, Any], news: dict[str, Any], told: s
     ids=["new", "fewer", "more shards", "unknown", "paused"],
 )
 def test_no_new_copies_are_not(olds: dict[str, Any], news: dict[str, Any]) -> None:
+    assert list(foretell(olds, news)) == []
+
+
+@pytest.mark.parametrize(
+    ("olds", "news", "told"),
+    [
+        ({"version": "8.1.8"}, {"version": "9.1.2"}, "upgrade from Valkey 8.1.8 to 9.1.2, .* once a primary runs it"),
+        ({"version": "8.1.8"}, {"version": "9.1.2", "persistent": True}, "upgrade .* once a server runs it"),
+        ({"version": "9.1.1"}, {"version": "9.1.2"}, "go from Valkey 9.1.1 to 9.1.2"),
+        # An upgrade that is taken back in time.
+        ({"version": "9.1.2"}, {"version": "8.1.8"}, "go from Valkey 9.1.2 to 8.1.8"),
+        ({"architecture": "replica"}, {"architecture": "failover"}, "go from `replica` to `failover`, .* from then on"),
+        ({"architecture": "failover"}, {"architecture": "replica"}, "go from `failover` to `replica`, .*`-rw`"),
+        (sized(1.0, 4.0), sized(1.0, 3.0), "delete the Pods of s3, last of all, .* any more"),
+        (sized(1.0, 5.0), sized(1.0, 3.0, storage={"size": "1Gi"}), "delete the Pods of s3, s4, .*`reclaimPolicy`"),
+    ],
+)
+def test_what_the_instance_becomes_is_told(olds: dict[str, Any], news: dict[str, Any], told: str) -> None:
+    (line,) = foretell(olds, news)
+    assert re.fullmatch(told, line)
+
+
+@pytest.mark.parametrize(
+    ("olds", "news"),
+    [
+        ({"version": "9.1.2", "architecture": "replica"}, {"version": "9.1.2", "architecture": "replica"}),
+        ({"version": "8.1.8"}, {"version": None}),
+        ({"version": None}, {"version": "9.1.2"}),
+        (sized(1.0, 4.0), sized(1.0, rpc.UNKNOWN)),
+    ],
+    ids=["as it was", "an image that tells none", "one that told none", "unknown"],
+)
+def test_what_stays_or_is_not_known_is_not(olds: dict[str, Any], news: dict[str, Any]) -> None:
     assert list(foretell(olds, news)) == []
 
 
