@@ -17,6 +17,7 @@ from rich.text import Text
 
 from valkeyctl.dataplane import Condition, Phase, Status
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.wording import so_many
 from valkeyctl.kube.access import Api, connect, path_of
 from valkeyctl.kube.dataset_overview import STOP
 from valkeyctl.kube.member_overview import MemberOverview, SentinelOverview
@@ -205,7 +206,7 @@ def _sentinels(sentinels: Sequence[SentinelOverview]) -> Table:
     if remarkable := any(one.problem for one in sentinels):
         table.add_column("remark", overflow="fold")
     for one in sentinels:
-        knows = "" if one.others is None else f"{one.others} other{'' if one.others == 1 else 's'}"
+        knows = "" if one.others is None else so_many(one.others, "other")
         remark = [Text(one.problem, style="yellow")] if remarkable else []
         table.add_row(one.pod, one.watches, knows, one.node, one.zone, one.version, *remark)
     return table

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from valkeyctl.agent.runtime import Runtime
 from valkeyctl.dataplane import Condition, Endpoint, Member, Phase, Progress
 from valkeyctl.dataplane.errors import Interrupted
+from valkeyctl.dataplane.wording import so_many
 from valkeyctl.kube.access import Api
 from valkeyctl.kube.errors import KubeError
 from valkeyctl.kube.events import Recorder
@@ -110,7 +111,7 @@ class Attending:
         return f"agent {self.runtime.environment.pod}"
 
     def _summary(self) -> str:
-        return f"all is as declared again ({len(self.done)} steps)" if self.done else "all is as declared"
+        return f"all is as declared again ({so_many(len(self.done), 'step')})" if self.done else "all is as declared"
 
     def _conditions(self, found: tuple[Condition, ...], failure: str) -> tuple[Condition, ...]:
         """Those of Valkey, and where something is missing those of the Pods."""

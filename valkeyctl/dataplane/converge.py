@@ -37,6 +37,7 @@ from valkeyctl.dataplane.steps import (
 from valkeyctl.dataplane.translate import where
 from valkeyctl.dataplane.view import Job, JobState, NodeView, Role, View
 from valkeyctl.dataplane.weigh import weigh
+from valkeyctl.dataplane.wording import so_many
 
 AGAIN = ", again: nothing came of it before"
 """Said of what servers agree to and bring about, or give up, later: they don't tell which."""
@@ -267,7 +268,7 @@ class _Run:
         if lacked:
             return f"{present}; {Wait(min(lacked), KNOWN_FOR_GOOD).describe()}"
         if what.actions:
-            return f"{present}; {len(what.actions)} steps"
+            return f"{present}; {so_many(len(what.actions), 'step')}"
         first = what.waits[0].describe() if what.waits else ""
         more = f" and {len(what.waits) - 1} more" if len(what.waits) > 1 else ""
         return f"{present}; {first}{more}"

@@ -14,6 +14,7 @@ from typing import Generic, Protocol, TypeVar
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.progress import Progress, Teller
 from valkeyctl.dataplane.rounds import Blocked, Done, Plan, Round, StepT
+from valkeyctl.dataplane.wording import so_many
 
 READY = "Ready: Valkey is in the declared state"
 FASTEST_S = 0.02
@@ -193,7 +194,7 @@ class _Run(Generic[ViewT, StepT]):
     def _summary(self, what: Round[StepT], view: ViewT) -> str:
         summary = self.work.summarize(view)
         if what.actions:
-            return f"{summary}; {len(what.actions)} step{'' if len(what.actions) == 1 else 's'}"
+            return f"{summary}; {so_many(len(what.actions), 'step')}"
         first = what.waits[0].describe() if what.waits else ""
         more = f" and {len(what.waits) - 1} more" if len(what.waits) > 1 else ""
         return f"{summary}; {first}{more}"

@@ -1,4 +1,4 @@
-"""How messages name a server, and how they are kept short. Imports nothing heavy: agents need it early (ADR 51)."""
+"""How messages name a server, count, and are kept short. Imports nothing heavy: agents need it early (ADR 51)."""
 
 from __future__ import annotations
 
@@ -10,6 +10,11 @@ _LONGEST = 240
 def where(endpoint: Endpoint) -> str:
     """How messages name a server: its Pod and its address."""
     return f"{endpoint.pod} ({endpoint.address}:{endpoint.port})"
+
+
+def so_many(count: int, thing: str) -> str:
+    """`1 step`, `2 steps`. Pure."""
+    return f"{count} {thing}{'' if count == 1 else 's'}"
 
 
 def one_line(text: str, longest: int = _LONGEST) -> str:

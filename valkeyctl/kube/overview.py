@@ -31,6 +31,7 @@ from valkeyctl.dataplane.errors import InvalidSlots, ValkeyctlError
 from valkeyctl.dataplane.observe import PATIENT_TIMEOUT_S
 from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.dataplane.upgrade import upgraded_first
+from valkeyctl.dataplane.wording import so_many
 from valkeyctl.kube.access import Api, Object, path_of
 from valkeyctl.kube.certificate_overview import certificate_conditions
 from valkeyctl.kube.dataset_overview import (
@@ -300,7 +301,7 @@ def _resting(found: Found, directory: Directory, busy: str) -> Overview:
         found.instance,
         str(phase),
         status.conditions if problem else (paused_condition(running),),
-        todo=(f"stop {len(running)} Pod{'s' if len(running) > 1 else ''}, as `paused` declares",) if running else (),
+        todo=(f"stop {so_many(len(running), 'Pod')}, as `paused` declares",) if running else (),
         failure=status.failure if running or problem else "",
         failure_of=status.failure_of if running or problem else "",
         busy=busy,

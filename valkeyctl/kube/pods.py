@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from valkeyctl.dataplane import Member
 from valkeyctl.dataplane.sentinel.model import Sentinel
-from valkeyctl.dataplane.wording import one_line
+from valkeyctl.dataplane.wording import one_line, so_many
 from valkeyctl.kube.access import Api, Object, age_s, path_of, terminating
 from valkeyctl.kube.directory import Directory, server_runs
 from valkeyctl.kube.errors import ApiForbidden
@@ -254,7 +254,7 @@ def _scaled_down(workload: Object, member: Member, declared: Sequence[Member]) -
     if asked is None or member.ordinal < int(asked):
         return ""
     wanted = sum(one.shard == member.shard for one in declared)
-    pods = "1 Pod" if int(asked) == 1 else f"{asked} Pods"
+    pods = so_many(int(asked), "Pod")
     return f"StatefulSet {workload['metadata']['name']} asks for {pods} instead of {wanted}"
 
 

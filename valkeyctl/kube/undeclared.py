@@ -6,6 +6,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 from valkeyctl.dataplane import Phase
+from valkeyctl.dataplane.wording import so_many
 from valkeyctl.kube.access import Api, Object, path_of
 from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, OWNER_ANNOTATION, RECLAIM_ANNOTATION, SHARD_LABEL
 from valkeyctl.kube.status import InstanceStatus, read_status
@@ -29,11 +30,11 @@ class Undeclared:
 
     def _data(self) -> str:
         if self.deleted:
-            return f"its data goes for good, with {_volumes(self.deleted)}"
+            return f"its data goes for good, with {so_many(self.deleted, 'volume')}"
         if self.kept and not self.written:
-            return f"its data goes for good: it isn't written to its {_volumes(self.kept)}"
+            return f"its data goes for good: it isn't written to its {so_many(self.kept, 'volume')}"
         if self.kept:
-            return f"its data stays, on {_volumes(self.kept)}, as `reclaimPolicy` has it"
+            return f"its data stays, on {so_many(self.kept, 'volume')}, as `reclaimPolicy` has it"
         return "it has no volumes, so that its data goes for good"
 
 
@@ -74,7 +75,3 @@ def _is_of(item: Object, stack: str) -> bool:
     """Whether the stack owns it as an instance's: an owner is `<stack>/<instance>`."""
     owner = (item["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION)
     return bool(owner == f"{stack}/{_instance(item)}")
-
-
-def _volumes(count: int) -> str:
-    return f"{count} volume{'' if count == 1 else 's'}"

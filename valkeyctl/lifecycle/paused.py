@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from valkeyctl.dataplane import Condition, Phase, describe_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.wording import so_many
 from valkeyctl.kube.access import Api, Object
 from valkeyctl.kube.declared import write_declared
 from valkeyctl.kube.directory import Directory
@@ -182,7 +183,7 @@ def _await_the_last(
         if time.monotonic() >= deadline:
             raise _not_gone(resting.place, directory, pods)
         # Others may have gone before this was first asked, so how many there were isn't known here.
-        line = f"{len(pods)} Pod{'' if len(pods) == 1 else 's'} still stopping"
+        line = f"{so_many(len(pods), 'Pod')} still stopping"
         if line != told:
             told = line
             tell(line)

@@ -27,6 +27,7 @@ from valkeyctl.dataplane.knowledge import Knowledge
 from valkeyctl.dataplane.report import DISKS
 from valkeyctl.dataplane.room_check import RoomCheck
 from valkeyctl.dataplane.versions import numbers_of
+from valkeyctl.dataplane.wording import so_many
 from valkeyctl.kube.blank import with_blank
 from valkeyctl.kube.declared import write_declared
 from valkeyctl.kube.events import Recorder
@@ -254,6 +255,6 @@ class _Work:
         done = len(self.account.status.done)
         spec = self.session.spec
         return (
-            f"{spec.shards} shards with {spec.replicas} replicas each are as declared"
-            f" (Valkey {found.server_version}; {done} steps)"
+            f"as declared: {so_many(spec.shards, 'shard')}, each with {so_many(spec.replicas, 'replica')}"
+            f" (Valkey {found.server_version}; {so_many(done, 'step')})"
         )

@@ -9,6 +9,7 @@ from collections.abc import Collection
 
 from valkeyctl.dataplane import Member
 from valkeyctl.dataplane.knowledge import PATIENCE_S, Knowledge
+from valkeyctl.dataplane.wording import so_many
 from valkeyctl.kube.access import path_of
 from valkeyctl.kube.directory import Directory, shard_of
 
@@ -24,7 +25,7 @@ def put_back_sizes(directory: Directory, members: Collection[Member]) -> list[st
         wanted = sum(1 for member in members if member.shard == shard)
         if asked is not None and asked < wanted:
             _ask_for(directory, name, wanted)
-            told.append(f"{name}: asks for {wanted} Pods again, as declared; it asked for {asked}")
+            told.append(f"{name}: asks for {so_many(wanted, 'Pod')} again, as declared; it asked for {asked}")
     return told
 
 

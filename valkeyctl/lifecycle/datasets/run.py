@@ -22,6 +22,7 @@ from valkeyctl.dataplane.replication.view import ReplicationView
 from valkeyctl.dataplane.report import DISKS
 from valkeyctl.dataplane.rounds import Plan, Round
 from valkeyctl.dataplane.versions import numbers_of
+from valkeyctl.dataplane.wording import so_many
 from valkeyctl.kube.dataset_look import DatasetLook, look_at, wanted_endpoints
 from valkeyctl.kube.declared_dataset import write_declared_dataset
 from valkeyctl.kube.endpoints import Wanted, ensure_endpoints, write_endpoints
@@ -415,10 +416,10 @@ class _Work:
 
     def _summary(self, seen: DatasetLook) -> str:
         spec, done = self.session.spec, len(self.account.status.done)
-        replicas = f"{spec.replicas} replica{'' if spec.replicas == 1 else 's'}"
+        replicas = so_many(spec.replicas, "replica")
         return (
             f"the primary {seen.report.primary} and {replicas} are as declared "
-            f"(Valkey {seen.report.server_version}; {done} steps)"
+            f"(Valkey {seen.report.server_version}; {so_many(done, 'step')})"
         )
 
 
