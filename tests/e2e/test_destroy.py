@@ -35,6 +35,13 @@ def _taken_apart(stack: Stack, kube: Kube) -> None:
         kube.delete("pods", stack.namespace, pod["metadata"]["name"], grace_s=0)
 
 
+def _orphaned(stack: Stack, kube: Kube) -> None:
+    """Its Pods run on without their StatefulSet."""
+    stack.up()
+    kube.delete("statefulsets", stack.namespace, f"{INSTANCE}-s0", orphan=True)
+    eventually("it goes", lambda: not kube.get("statefulsets", stack.namespace, f"{INSTANCE}-s0"), timeout_s=30)
+
+
 def _unschedulable(stack: Stack, kube: Kube) -> None:
     stack.configure({INSTANCE: tiny(resources={"requests": {"cpu": "64"}}, timeoutSeconds=10)})
     stack.up(expect=-1)
@@ -52,6 +59,7 @@ STATES: dict[str, Callable[[Stack, Kube], None]] = {
     "taken apart": _taken_apart,
     "unschedulable": _unschedulable,
     "namespace deleted": _namespace_gone,
+    "orphaned": _orphaned,
 }
 
 

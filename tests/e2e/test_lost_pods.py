@@ -57,6 +57,12 @@ def test_deleted_statefulset_is_made_again_around_its_pods(formed: Formed, kube:
     nodes = formed.emptied()
     with formed.client.writing(INSTANCE) as record:
         kube.delete("statefulsets", formed.namespace, f"{INSTANCE}-s2", orphan=True)
+        eventually("it goes", lambda: not kube.get("statefulsets", formed.namespace, f"{INSTANCE}-s2"), timeout_s=30)
+        status = formed.stack.valkeyctl("status", "--namespace", formed.namespace)
+        assert "leave the Pods that are still there" in status
+        formed.stack.configure({INSTANCE: {**formed.config, "shards": 2, "allowFewShards": True}})
+        assert "Declare the instance as it was" in formed.stack.run("preview", expect=-1).output
+        formed.stack.configure({INSTANCE: formed.config})
         formed.stack.up()
     after = probe.assert_ready(kube, formed.namespace, INSTANCE)
     assert {pod: node.node_id for pod, node in after.items()} == {pod: node.node_id for pod, node in nodes.items()}

@@ -60,8 +60,9 @@ from valkeyctl.kube.lease import held_by
 from valkeyctl.kube.member_overview import MemberOverview, SentinelOverview
 from valkeyctl.kube.memory_overview import memory_conditions
 from valkeyctl.kube.nodes import read_nodes, zones_of
+from valkeyctl.kube.orphans import with_orphans
 from valkeyctl.kube.paused import paused_condition, running_pods
-from valkeyctl.kube.pods import PodFacts, on_lost_nodes, pod_facts, with_orphans
+from valkeyctl.kube.pods import PodFacts, on_lost_nodes, pod_facts
 from valkeyctl.kube.secrets import mounted_password, read_credentials
 from valkeyctl.kube.status import Declared, InstanceStatus, parse_status
 from valkeyctl.kube.trouble import (
@@ -189,7 +190,7 @@ def _cluster(api: Api, found: Found, transport: str) -> Overview:
             leaving=directory.beyond(declared.shards),
             takeover_after_s=None if told is None else told.takeover_after_s,
         )
-        facts = with_orphans(api, pod_facts(directory, spec.everybody))
+        facts = with_orphans(api, found.namespace, found.instance, pod_facts(directory, spec.everybody))
         credentials = read_credentials(
             api, found.namespace, declared.credentials, "status ConfigMap", instance=found.instance
         )
@@ -216,7 +217,9 @@ def _dataset(api: Api, found: Found, transport: str) -> Overview:
     try:
         facts = pod_facts(directory, [Member(0, ordinal) for ordinal in range(1 + declared.replicas)])
         seen = look_with_a_kubeconfig(directory, declared, status, transport)
-        facts = with_orphans(api, [*pod_facts(directory, seen.spec.members), *facts_of_sentinels(seen)])
+        facts = with_orphans(
+            api, found.namespace, found.instance, [*pod_facts(directory, seen.spec.members), *facts_of_sentinels(seen)]
+        )
     except ValkeyctlError as error:
         return _unreachable(found, busy, error, facts)
     nodes = _nodes(api, facts)

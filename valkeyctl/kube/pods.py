@@ -67,7 +67,7 @@ class PodFacts:
     the Pod tells it. `lacks`: of a Pod that is there and that its StatefulSet doesn't select, the labels by which it
     would, each as `name=value`. `overdue`: it is terminating, and should have ended a while ago. `killed`: when, and
     how often, its `container`, which runs again, was lately killed for want of memory. `made_at`: when the Pod was, as
-    Kubernetes writes times. `orphaned`: see `with_orphans`.
+    Kubernetes writes times. `orphaned`: it is there without its StatefulSet, see `orphans`.
     """
 
     member: Member
@@ -210,19 +210,6 @@ def on_lost_nodes(facts: Iterable[PodFacts], nodes: Iterable[Object]) -> list[Po
     ]
 
 
-def with_orphans(api: Api, facts: Iterable[PodFacts]) -> list[PodFacts]:
-    """The facts, telling which Pods are still there although their StatefulSet isn't: it was deleted around them.
-
-    One request for each Pod without a StatefulSet, which all are of shards yet to be made. Errors: those of the API.
-    """
-    return [
-        replace(fact, orphaned=True, message=f"{fact.message}; the Pod is still there, and isn't asked without it")
-        if fact.reason == NO_WORKLOAD and _let_go(api, fact.namespace, fact.pod, fact.pod.rpartition("-")[0])
-        else fact
-        for fact in facts
-    ]
-
-
 def _lost_nodes(nodes: Iterable[Object]) -> Iterable[tuple[str, str]]:
     for node in nodes:
         conditions = (node.get("status") or {}).get("conditions") or []
@@ -289,23 +276,17 @@ class _Missing:
         return replace(absent, reason="FailedCreate" if told else "", message=told)
 
 
-def _let_go(api: Api, namespace: str, name: str, workload: str) -> Object | None:
-    """The Pod of this name, where that StatefulSet has made it and it stays.
+def _lacking(api: Api, namespace: str, name: str, workload: Object) -> tuple[str, ...]:
+    """The labels that a StatefulSet selects its Pods by, and the Pod of this name lacks.
 
-    None where somebody else has made it: it must not be taken for a member. None also for who may not read it.
+    None where somebody else has made it: it must not be taken for a member. None either for who may not read it.
     """
     try:
         pod = api.find(path_of("v1", "pods", namespace, name))
     except ApiForbidden:
-        return None
+        return ()
     # A Pod that was let go has no owner any more. This still tells who has made it.
-    return None if pod is None or terminating(pod) or pod["metadata"].get("generateName") != f"{workload}-" else pod
-
-
-def _lacking(api: Api, namespace: str, name: str, workload: Object) -> tuple[str, ...]:
-    """The labels that a StatefulSet selects its Pods by, and its Pod of this name lacks."""
-    pod = _let_go(api, namespace, name, str(workload["metadata"]["name"]))
-    if pod is None:
+    if pod is None or terminating(pod) or pod["metadata"].get("generateName") != f"{workload['metadata']['name']}-":
         return ()
     wanted: Mapping[str, str] = (workload.get("spec") or {}).get("selector", {}).get("matchLabels") or {}
     labels = pod["metadata"].get("labels") or {}

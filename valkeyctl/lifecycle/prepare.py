@@ -51,6 +51,7 @@ class PrepareProvider(Provider):
         As far as names and cluster are known.
         """
         from valkeyctl.lifecycle import prepare_checks as checks  # noqa: PLC0415 - heavy, and programs import this module
+        from valkeyctl.lifecycle.orphans import refuse_to_drop_orphans  # noqa: PLC0415 - as above
         from valkeyctl.lifecycle.prepare_props import has_servers  # noqa: PLC0415 - as above
 
         refuse_move(olds, news)
@@ -66,6 +67,7 @@ class PrepareProvider(Provider):
             checks.refuse_other_tls(inputs, running)  # before what a person may consent to: that gets nobody past it
             if has_servers(inputs):
                 checks.refuse_other_architecture(inputs)  # first: to put the storage back, too, would help nobody
+            refuse_to_drop_orphans(olds, inputs)  # before those that take Pods without a StatefulSet for gone
             if not olds:
                 checks.refuse_other_volumes(inputs, found)
                 checks.warn_of_taking_over(inputs, found)
@@ -136,12 +138,14 @@ class PrepareProvider(Provider):
         """The last of an instance to go: with it go its status, what was declared to its agents, and the Lease.
 
         And what a killed pulumi made without coming to write it down: Pulumi doesn't know of it, and would leave it.
+        So it would Pods whose StatefulSet was deleted around them.
         Claims are not touched, what they hold may be meant to stay; but they note what an instance that comes back to
         them has to know.
         """
         from valkeyctl.kube.ownership import remove_owned  # noqa: PLC0415
         from valkeyctl.kube.remembered import remember  # noqa: PLC0415
         from valkeyctl.kube.status import remove_traces  # noqa: PLC0415
+        from valkeyctl.lifecycle.orphans import delete_orphans  # noqa: PLC0415
         from valkeyctl.lifecycle.prepare_props import claims_of, has_servers, objects_of, workloads_of  # noqa: PLC0415
         from valkeyctl.lifecycle.session import api_of  # noqa: PLC0415
 
@@ -152,6 +156,7 @@ class PrepareProvider(Provider):
             forgotten |= workloads_of(api, place)
         for one in remove_owned(api, place.namespace, forgotten, ours):
             engine().info(f"{one.kind} {one.name} was left by an interrupted run, and is deleted")
+        delete_orphans(props)
         if has_servers(props):
             remember(api, place.namespace, place.instance, place.owner, claims_of(props))
             remove_traces(api, place.namespace, place.instance, ours)

@@ -12,7 +12,8 @@ from valkeyctl.kube.access import Api
 from valkeyctl.kube.directory import Directory
 from valkeyctl.kube.errors import ApiBusy
 from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, SERVES_ON_ANNOTATION, SHARD_LABEL, bus_port
-from valkeyctl.kube.pods import PodFacts, facts_of, on_lost_nodes, pod_facts, with_orphans
+from valkeyctl.kube.orphans import with_orphans
+from valkeyctl.kube.pods import PodFacts, facts_of, on_lost_nodes, pod_facts
 from valkeyctl.kube.trouble import advice, pod_conditions, remarks, trouble
 
 MEMBERS = [Member(shard, ordinal) for shard in range(2) for ordinal in range(2)]
@@ -433,7 +434,7 @@ def test_pods_whose_statefulset_was_deleted_around_them_are_not_told_to_be_gone(
 ) -> None:
     """`kubectl delete statefulset --cascade=orphan`: they run on, with their data."""
     put(fake, let_go(pod(1, 0), {}), let_go(pod(1, 1), {}))
-    facts = with_orphans(directory.api, pod_facts(directory, MEMBERS[2:]))
+    facts = with_orphans(directory.api, "valkey", "sessions", pod_facts(directory, MEMBERS[2:]))
     why = "StatefulSet sessions-s1 does not exist; the Pod is still there, and isn't asked without it"
     assert trouble(facts) == [f"sessions-s1-0, sessions-s1-1: NoStatefulSet ({why})"]
     assert advice(facts) == [
@@ -441,7 +442,7 @@ def test_pods_whose_statefulset_was_deleted_around_them_are_not_told_to_be_gone(
         "leave the Pods that are still there as they are: they are taken up again, with their data",
     ]
     fake.remove(f"{PODS}/sessions-s1-1")
-    facts = with_orphans(directory.api, pod_facts(directory, MEMBERS[2:]))
+    facts = with_orphans(directory.api, "valkey", "sessions", pod_facts(directory, MEMBERS[2:]))
     assert "what had no volumes comes back empty" in advice(facts)[-1]
 
 
