@@ -11,7 +11,8 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 from urllib.parse import parse_qs
 
 import valkey
@@ -34,6 +35,8 @@ from valkeyctl.kube.labels import ROLE_LABEL, primary_service_name, replicas_ser
 from valkeyctl.kube.lease import ensure_lease, hold
 from valkeyctl.kube.primary_lease import ensure_primacy
 from valkeyctl.kube.status import InstanceStatus, ensure_status, write_seen
+
+Answer = TypeVar("Answer")
 
 _TOKEN, AGENTS_TOKEN = "not-so-secret-token", "the agents'"
 OWNER = "acme/valkey/test/ds"
@@ -256,6 +259,10 @@ class DatasetPods(Pods):
         known = self.fake.objects.get(slice_path(NAMESPACE, service))
         return () if known is None else members_in(known)
 
+    def ask(self, member: Member, *command: str | int) -> object:
+        """One command to a member's server, also to one that has just lost the role."""
+        return _though_sent_away(partial(super().ask, member, *command))
+
     def info(self, member: Member) -> dict[str, str]:
         """What a server says of its replication."""
         text = str(self.ask(member, "INFO", "replication"))
@@ -296,11 +303,7 @@ class DatasetPods(Pods):
 
     def held_by(self, member: Member, keys: Mapping[str, str]) -> bool:
         """Whether a member has all these keys."""
-        try:
-            return self._holds(member, keys)
-        except valkey.ConnectionError:
-            # Clients of a former primary are sent away once, some of them a moment later.
-            return self._holds(member, keys)
+        return _though_sent_away(partial(self._holds, member, keys))
 
     def _holds(self, member: Member, keys: Mapping[str, str]) -> bool:
         with self.client(member) as client:
@@ -309,6 +312,16 @@ class DatasetPods(Pods):
     def __exit__(self, *failure: Any) -> None:
         super().__exit__(*failure)
         self.fake.close()
+
+
+def _though_sent_away(talk: Callable[[], Answer]) -> Answer:
+    """A former primary's clients are sent away, and so is a test that speaks to it just then: by the server, and twice
+    by its agent.
+    """
+    for _ in range(3):
+        with suppress(valkey.ConnectionError):
+            return talk()
+    return talk()
 
 
 def pods_of(line: str, declared: DeclaredDataset, **settings: str) -> DatasetPods:
