@@ -15,7 +15,6 @@ from pulumi.runtime import rpc
 
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.lifecycle.engine import engine, requested_urn
-from valkeyctl.lifecycle.garbage import collect_rarely
 from valkeyctl.lifecycle.rendering import render_plainly
 from valkeyctl.lifecycle.serving import serve_many
 from valkeyctl.lifecycle.urns import Urns
@@ -25,7 +24,6 @@ Props = dict[str, Any]
 #: How long an API server that does not answer is put up with before a write gives up.
 WRITE_PATIENCE_S = 10.0
 
-collect_rarely()
 render_plainly()
 serve_many()
 engine()  # Made here, under the lock of the import, so that all methods share one.
