@@ -94,7 +94,7 @@ def _another_version(olds: Props, news: Props) -> str:
         return ""
     if after <= before:
         return f"go from Valkey {had} to {gets}"
-    who = "a server" if news.get("persistent") else "a primary"
+    who = "a server" if news.get("storage") is not None else "a primary"
     return f"upgrade from Valkey {had} to {gets}, with the data: there is no way back once {who} runs it"
 
 

@@ -87,7 +87,7 @@ def test_no_new_copies_are_not(olds: dict[str, Any], news: dict[str, Any]) -> No
     ("olds", "news", "told"),
     [
         ({"version": "8.1.8"}, {"version": "9.1.2"}, "upgrade from Valkey 8.1.8 to 9.1.2, .* once a primary runs it"),
-        ({"version": "8.1.8"}, {"version": "9.1.2", "persistent": True}, "upgrade .* once a server runs it"),
+        ({"version": "8.1.8"}, {"version": "9.1.2", "storage": {"size": "1Gi"}}, "upgrade .* once a server runs it"),
         ({"version": "9.1.1"}, {"version": "9.1.2"}, "go from Valkey 9.1.1 to 9.1.2"),
         # An upgrade that is taken back in time.
         ({"version": "9.1.2"}, {"version": "8.1.8"}, "go from Valkey 9.1.2 to 8.1.8"),
