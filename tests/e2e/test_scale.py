@@ -79,21 +79,30 @@ def scale_out_and_in(sandbox: Sandbox, kube: Kube, version: str) -> None:
 
 @OUT
 #: A word of the topology's, in the order of an `up` that scales; the last ones come while slots move.
-@pytest.mark.parametrize(("word", "refresh"), [(2, "true"), (6, "false")])
+@pytest.mark.parametrize(("word", "refresh", "busy_ms"), [(2, "true", 0), (6, "false", 6000)])
 def test_a_scale_out_that_was_killed_and_reverted_loses_nothing(
-    shared: Callable[..., Formed], kube: Kube, word: int, refresh: str
+    shared: Callable[..., Formed], kube: Kube, word: int, refresh: str, busy_ms: int
 ) -> None:
-    """The inputs are equal again, and yet shards with slots are there: `diff` looks at Valkey, and guards refuse."""
+    """The inputs are equal again, and yet shards with slots are there: `diff` looks at Valkey, and guards refuse.
+
+    Once the Pods of those shards are stopped, only the others can tell a guard that they own nothing. One of them is
+    busy just then, for `busy_ms`.
+    """
     formed = shared()
     stack, client = formed.stack, formed.client
     written = client.write(INSTANCE, 1500)
-    before = probe.layout(probe.assert_ready(kube, formed.namespace, INSTANCE))
+    nodes = probe.assert_ready(kube, formed.namespace, INSTANCE)
+    before, busy = probe.layout(nodes), probe.primary_of(nodes, 1).pod
     shards(stack, 5)
     with client.writing(INSTANCE) as record:
         _killed_at(stack, word)
         shards(stack, 3)
-        stack.up(f"--refresh={refresh}")
-    assert probe.layout(probe.assert_ready(kube, formed.namespace, INSTANCE)) == before
+        running = stack.start("up", "--yes", "--skip-preview", f"--refresh={refresh}")
+        if busy_ms:
+            running.until(lambda mark: f"{INSTANCE}-s4: asks for no Pod any more" in mark)
+            probe.command(kube, formed.namespace, busy, f"CLIENT PAUSE {busy_ms} ALL")
+        stack.finish(running)
+    assert probe.layout(probe.eventually_ready(kube, formed.namespace, INSTANCE, timeout_s=30)) == before
     assert gone(kube, formed.namespace, 3)
     assert gone(kube, formed.namespace, 4)
     assert client.lost(INSTANCE, written) == []

@@ -9,6 +9,7 @@ import pulumi
 from pulumi import dynamic
 
 from valkeyctl.lifecycle.connection import Connection, options
+from valkeyctl.lifecycle.engine import engine
 from valkeyctl.lifecycle.props import CONNECTION_KEYS, changed, place_of
 from valkeyctl.lifecycle.provider import Props, Provider
 
@@ -35,7 +36,7 @@ class ShardGuardProvider(Provider):
         from valkeyctl.lifecycle.release import require_release  # noqa: PLC0415
 
         credentials = props.get("credentials")
-        require_release(place_of(props), int(props["shard"]), credentials)
+        require_release(place_of(props), int(props["shard"]), credentials, waiting=engine().waiting)
 
 
 class ShardGuard(dynamic.Resource, module="valkey", name="ShardGuard"):

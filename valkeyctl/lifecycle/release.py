@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+import time
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane import Member, NodeView, Role, SlotSet, Spec, View, observe, planned_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.slots import EMPTY, union
 from valkeyctl.dataplane.steps import counted
-from valkeyctl.dataplane.view import JobState
+from valkeyctl.dataplane.view import JobState, Unreachable
+from valkeyctl.dataplane.wording import one_line
+from valkeyctl.kube.access import Api
 from valkeyctl.kube.directory import Directory
 from valkeyctl.kube.forward import dialer_for
 from valkeyctl.kube.labels import status_name, workload_name
@@ -17,6 +20,10 @@ from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.status import InstanceStatus, read_status
 from valkeyctl.lifecycle.props import Place
 from valkeyctl.lifecycle.session import api_of
+
+PATIENCE_S = 30.0
+"""How long a shard is looked at again while nothing but silence keeps it: a server may be busy, or being replaced."""
+_AGAIN_AFTER_S = 0.5
 
 
 class ShardStillNeeded(ValkeyctlError):  # noqa: N818 - reads as what happened
@@ -29,7 +36,7 @@ class ShardFacts:
 
     `replaced`: members of other shards own every slot, as they say themselves, know of none that is this shard's, and
     are moving none to or from anybody else. `moving`: what is on its way to those that answered, or from them, as
-    either end says. `paused`: none is to run.
+    either end says. `paused`: none is to run. `others_silent`: members of other shards that were asked in vain.
     """
 
     answered: Mapping[Member, NodeView]
@@ -38,6 +45,12 @@ class ShardFacts:
     replaced: bool = False
     moving: SlotSet = EMPTY
     paused: bool = False
+    others_silent: tuple[Member, ...] = ()
+
+    @property
+    def in_doubt(self) -> bool:
+        """Whether nothing is known to be there, and an answer that is missing now may yet tell that nothing is."""
+        return self.exists and bool(self.silent) and not (self.replaced or self.paused or _held(self))
 
     @property
     def has_left(self) -> bool:
@@ -70,9 +83,13 @@ def objection(shard: int, facts: ShardFacts) -> str:
             return (
                 f"shard s{shard} may still hold data: the instance is paused, and what is on its volumes can't be asked"
             )
-        names = ", ".join(str(member) for member in facts.silent)
-        return f"shard s{shard} may still hold data: {names} did not answer"
+        nor = f", nor did {_named(facts.others_silent)}, to say whose the slots are" if facts.others_silent else ""
+        return f"shard s{shard} may still hold data: {_named(facts.silent)} did not answer{nor}"
     return ""
+
+
+def _named(members: Collection[Member]) -> str:
+    return one_line(", ".join(map(str, members)), 80)
 
 
 def _held(facts: ShardFacts) -> str:
@@ -93,40 +110,61 @@ def _moving(node: NodeView) -> Mapping[str, SlotSet]:
     return {end: union(slots for other, slots in ways if other == end) for end, _ in ways}
 
 
-def require_release(place: Place, shard: int, credentials: Mapping[str, str | None] | None) -> None:
-    """Returns where the shard may go. Errors: ShardStillNeeded; those of the API."""
-    api = api_of(place)
-    status = read_status(api, place.namespace, place.instance)
-    if decides_status(status):
-        return
+def require_release(
+    place: Place,
+    shard: int,
+    credentials: Mapping[str, str | None] | None,
+    *,
+    waiting: Callable[[str], None],
+    patience_s: float = PATIENCE_S,
+) -> None:
+    """Returns where the shard may go. Only reads. What is in doubt is looked at again for `patience_s`, and `waiting`
+    is told why each time. Errors: ShardStillNeeded; those of the API, and of `waiting`.
+    """
+    api, until = api_of(place, patience_s=patience_s), time.monotonic() + patience_s
+    while not decides_status(status := read_status(api, place.namespace, place.instance)):
+        facts = _gather(api, place, shard, credentials, status)
+        told = objection(shard, facts)
+        if not told:
+            return
+        if not facts.in_doubt or time.monotonic() >= until:
+            raise _refusal(place, shard, told)
+        waiting(f"{told}; asking again for up to {patience_s:g} s")
+        time.sleep(_AGAIN_AFTER_S)
+
+
+def _gather(
+    api: Api, place: Place, shard: int, credentials: Mapping[str, str | None] | None, status: InstanceStatus | None
+) -> ShardFacts:
     directory = Directory(api, place.namespace, place.instance, _port(status))
     asked_for = {str(one["metadata"]["name"]): int(one["spec"].get("replicas") or 0) for one in directory.workloads()}
     name = workload_name(place.instance, shard)
-    facts = ShardFacts({}, exists=name in asked_for)
-    if facts.exists:
-        pods = [member for member in map(directory.member_of, directory.pods()) if member is not None]
-        mine = {member for member in pods if member.shard == shard}
-        # Also where nobody's Pod is there: what its volumes hold isn't known then.
-        mine |= {Member(shard, ordinal) for ordinal in range(max(asked_for[name], 0 if mine else 1))}
-        known = read_credentials(api, place.namespace, credentials, instance=place.instance)
-        dialer = dialer_for(place.transport, api, place.namespace, known)
-        endpoints = directory()
-        spec = _spec(place.instance, [*pods, *mine])
-        found = {member: endpoint for member, endpoint in endpoints.items() if member.shard == shard}
-        facts = facts_of(shard, mine, observe(spec, found, dialer))
-        if not facts.has_left:
-            # Then the others are asked, too: what they own, and what they are moving.
-            facts = facts_of(shard, mine, observe(spec, endpoints, dialer))
-        facts = replace(facts, paused=bool(status and status.declared and status.declared.paused))
-    told = objection(shard, facts)
-    if told:
-        raise ShardStillNeeded(
-            told,
-            where=f"{place.namespace}/{workload_name(place.instance, shard)}",
-            remedy="Run `pulumi up` until the cluster is Ready and this shard is empty. To give the whole instance up "
-            f"with its data: kubectl -n {place.namespace} patch configmap {status_name(place.instance)} --type merge "
-            """-p '{"data":{"destroying":"true"}}' and run it again.""",
-        )
+    if name not in asked_for:
+        return ShardFacts({}, exists=False)
+    pods = [member for member in map(directory.member_of, directory.pods()) if member is not None]
+    mine = {member for member in pods if member.shard == shard}
+    # Also where nobody's Pod is there: what its volumes hold isn't known then.
+    mine |= {Member(shard, ordinal) for ordinal in range(max(asked_for[name], 0 if mine else 1))}
+    known = read_credentials(api, place.namespace, credentials, instance=place.instance)
+    dialer = dialer_for(place.transport, api, place.namespace, known)
+    endpoints = directory()
+    spec = _spec(place.instance, [*pods, *mine])
+    found = {member: endpoint for member, endpoint in endpoints.items() if member.shard == shard}
+    facts = facts_of(shard, mine, observe(spec, found, dialer))
+    if not facts.has_left:
+        # Then the others are asked, too: what they own, and what they are moving.
+        facts = facts_of(shard, mine, observe(spec, endpoints, dialer))
+    return replace(facts, paused=bool(status and status.declared and status.declared.paused))
+
+
+def _refusal(place: Place, shard: int, told: str) -> ShardStillNeeded:
+    return ShardStillNeeded(
+        told,
+        where=f"{place.namespace}/{workload_name(place.instance, shard)}",
+        remedy="Run `pulumi up` until the cluster is Ready and this shard is empty. To give the whole instance up "
+        f"with its data: kubectl -n {place.namespace} patch configmap {status_name(place.instance)} --type merge "
+        """-p '{"data":{"destroying":"true"}}' and run it again.""",
+    )
 
 
 def facts_of(shard: int, mine: Collection[Member], view: View) -> ShardFacts:
@@ -140,7 +178,9 @@ def facts_of(shard: int, mine: Collection[Member], view: View) -> ShardFacts:
         for other, slots in _moving(node).items()
         if member.shard == shard or other in ids
     )
-    return ShardFacts(answered, silent, replaced=_own_all(shard, view), moving=moving)
+    asked_in_vain = (member for member, outcome in view.outcomes.items() if isinstance(outcome, Unreachable))
+    others = tuple(sorted(member for member in asked_in_vain if member.shard != shard))
+    return ShardFacts(answered, silent, replaced=_own_all(shard, view), moving=moving, others_silent=others)
 
 
 def _own_all(shard: int, view: View) -> bool:

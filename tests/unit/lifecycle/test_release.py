@@ -7,7 +7,7 @@ import pytest
 from tests.unit.dataplane.test_moves import formed as world_with_keys
 from tests.unit.dataplane.test_moves import target
 from tests.unit.dataplane.test_properties import finish
-from tests.unit.dataplane.views import absent, add_peer, change, stranger
+from tests.unit.dataplane.views import absent, add_peer, change, stranger, unreachable
 from tests.unit.dataplane.views import formed as formed_world
 from tests.unit.dataplane.world import World
 from tests.unit.kube.fake_api import FakeApi
@@ -96,6 +96,22 @@ def test_a_pod_that_never_started_keeps_no_shard_whose_slots_are_all_elsewhere(t
     assert "s3-0 did not answer" in objection(3, facts_of(3, {s3_0}, absent(three, Member(1, 0))))
 
 
+def test_who_else_would_have_to_answer_is_named_and_waited_for(three: View) -> None:
+    facts = facts_of(3, {Member(3, 0)}, unreachable(three, Member(1, 0)))
+    assert objection(3, facts).endswith("s3-0 did not answer, nor did s1-0, to say whose the slots are")
+    assert facts.in_doubt
+
+
+@pytest.mark.parametrize(
+    "facts",
+    [ShardFacts({S2_0: node(S2_0, "0-99")}, silent=(S2_1,)), ShardFacts({}, silent=(S2_0, S2_1), paused=True)],
+    ids=["it holds data", "paused"],
+)
+def test_no_answer_is_waited_for_that_would_change_nothing_or_cannot_come(facts: ShardFacts) -> None:
+    assert objection(2, facts)
+    assert not facts.in_doubt
+
+
 def test_one_that_others_believe_to_own_slots_keeps_it(three: View) -> None:
     """It took them with a newer epoch, and the former owner hasn't heard."""
     taker = stranger(7, slots=SlotSet.span(0, 9), host="sessions-s3-0.x")
@@ -180,6 +196,11 @@ def place(fake: FakeApi) -> Place:
     return Place("valkey", "sessions", "o", kubeconfig=fake.kubeconfig)
 
 
+def release(where: Place) -> None:
+    """Of shard 2, by one look."""
+    require_release(where, 2, None, waiting=pytest.fail, patience_s=0)
+
+
 def formed(fake: FakeApi, **data: str) -> None:
     fake.put(STATUS, owned("o", data={"phase": "Ready", "formed": "true", "finished": "true", **data}))
 
@@ -189,45 +210,56 @@ def test_a_silent_shard_of_a_formed_instance_is_kept_with_the_way_out(fake: Fake
     fake.put(f"{SETS}/sessions-s2", workload(2))
     fake.put(f"{PODS}/sessions-s2-0", pod(2, podIP=None))
     with pytest.raises(ShardStillNeeded) as raised:
-        require_release(place(fake), 2, None)
+        release(place(fake))
     told = str(raised.value)
     assert "valkey/sessions-s2: shard s2 may still hold data: s2-0, s2-1 did not answer" in told
     assert "kubectl -n valkey patch configmap sessions-status" in told
     assert isinstance(raised.value, ValkeyctlError)
 
 
+def test_silence_is_waited_out_for_a_while_and_that_is_told(fake: FakeApi) -> None:
+    formed(fake)
+    fake.put(f"{SETS}/sessions-s2", workload(2))
+    told: list[str] = []
+    with pytest.raises(ShardStillNeeded, match="s2-0, s2-1 did not answer"):
+        require_release(place(fake), 2, None, waiting=told.append, patience_s=2)
+    assert set(told) == {"shard s2 may still hold data: s2-0, s2-1 did not answer; asking again for up to 2 s"}
+    # Each look is a whole new one: here the instance is given up meanwhile.
+    require_release(place(fake), 2, None, waiting=lambda _: formed(fake, destroying="true"))
+
+
 def test_a_shard_that_somebody_scaled_to_nothing_is_kept(fake: FakeApi) -> None:
     formed(fake)
     fake.put(f"{SETS}/sessions-s2", workload(2, replicas=0))
     with pytest.raises(ShardStillNeeded, match="s2-0 did not answer"):
-        require_release(place(fake), 2, None)
+        release(place(fake))
 
 
 def test_a_shard_of_a_paused_instance_is_kept_though_nobody_is_silent(fake: FakeApi) -> None:
     formed(fake, declared='{"shards": 3, "replicas": 1, "paused": true}')
     fake.put(f"{SETS}/sessions-s2", workload(2, replicas=0))
     with pytest.raises(ShardStillNeeded, match="shard s2 may still hold data: the instance is paused"):
-        require_release(place(fake), 2, None)
+        release(place(fake))
     formed(fake, declared='{"shards": 3, "replicas": 1, "paused": true}', destroying="true")
-    require_release(place(fake), 2, None)
+    release(place(fake))
 
 
 def test_it_goes_when_the_instance_is_being_destroyed(fake: FakeApi) -> None:
     formed(fake, destroying="true")
     fake.put(f"{SETS}/sessions-s2", workload(2))
     fake.put(f"{PODS}/sessions-s2-0", pod(2))
-    require_release(place(fake), 2, None)
+    release(place(fake))
     assert [method for method, path in fake.seen if "pods" in path] == []
 
 
 def test_it_goes_when_its_statefulset_is_gone(fake: FakeApi) -> None:
     formed(fake)
-    require_release(place(fake), 2, {"secretName": "gone", "key": "password"})
+    require_release(place(fake), 2, {"secretName": "gone", "key": "password"}, waiting=pytest.fail)
     assert all(method == "GET" for method, _ in fake.seen)
 
 
 def test_an_api_that_does_not_answer_lets_nothing_go(fake: FakeApi) -> None:
-    unreachable = place(fake)
+    closed = place(fake)
     fake.close()
     with pytest.raises(ApiUnreachable):
-        require_release(unreachable, 2, None)
+        release(closed)
