@@ -10,7 +10,7 @@ is told, and nothing is refused for it.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from valkeyctl.dataplane.knowledge import Knowledge
@@ -18,6 +18,7 @@ from valkeyctl.dataplane.memory import Memory
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.rounds import Blocked
 from valkeyctl.dataplane.shards import decide_shards
+from valkeyctl.dataplane.slots import SlotSet
 from valkeyctl.dataplane.weight import amount
 
 LIMIT, POLICY = "maxmemory", "maxmemory-policy"
@@ -54,7 +55,23 @@ def crowded(k: Knowledge, keys: Mapping[int, int], settings: Mapping[str, str]) 
     `keys` counts those of the slots that are to move; one that isn't in it counts as empty. `settings`: the `maxmemory`
     and `maxmemory-policy` that all servers are about to have; what isn't in it is as they tell it.
     """
-    gets, gets_expiring = _moving(k, keys)
+    return _too_full(k, *_moving(k, keys), settings)
+
+
+def fits_anyway(k: Knowledge, settings: Mapping[str, str]) -> bool:
+    """Whether no shard would be `crowded`, in whichever slots the keys are: each has room for all that its givers hold.
+
+    Then nobody has to count them. `settings` as there.
+    """
+    gets = defaultdict[int, float](float)
+    for member, shard, _ in _gifts(k):
+        gets[shard] += (k.view.nodes[member].memory or _UNKNOWN).data
+    return not _too_full(k, gets, defaultdict(float), settings)
+
+
+def _too_full(
+    k: Knowledge, gets: Mapping[int, float], gets_expiring: Mapping[int, float], settings: Mapping[str, str]
+) -> tuple[Crowded, ...]:
     primaries = {shard.index: shard.primary for shard in decide_shards(k)}
     found: list[Crowded] = []
     for shard in range(k.spec.shards):
@@ -70,18 +87,23 @@ def crowded(k: Knowledge, keys: Mapping[int, int], settings: Mapping[str, str]) 
     return tuple(found)
 
 
+def _gifts(k: Knowledge) -> Iterator[tuple[Member, int, SlotSet]]:
+    """Who gives which shard which slots."""
+    for member, owned in k.owned.items():
+        for shard, wanted in enumerate(k.target):
+            if shard != member.shard and (slots := owned & wanted):
+                yield member, shard, slots
+
+
 def _moving(k: Knowledge, keys: Mapping[int, int]) -> tuple[Mapping[int, float], Mapping[int, float]]:
     """How many bytes each shard gets, less what it gives; and of that, those of keys that expire."""
     every, expiring = defaultdict[int, float](float), defaultdict[int, float](float)
-    for member, owned in k.owned.items():
+    for member, shard, slots in _gifts(k):
         memory = k.view.nodes[member].memory or _UNKNOWN
-        for shard, wanted in enumerate(k.target):
-            if shard == member.shard or not (slots := owned & wanted):
-                continue
-            size = memory.data * _part(sum(keys.get(slot, 0) for slot in slots), memory.keys)
-            for one, part in ((shard, size), (member.shard, -size)):
-                every[one] += part
-                expiring[one] += part * _part(memory.expiring, memory.keys)
+        size = memory.data * _part(sum(keys.get(slot, 0) for slot in slots), memory.keys)
+        for one, part in ((shard, size), (member.shard, -size)):
+            every[one] += part
+            expiring[one] += part * _part(memory.expiring, memory.keys)
     return every, expiring
 
 

@@ -15,7 +15,7 @@ from valkeyctl.dataplane.knowledge import Knowledge
 from valkeyctl.dataplane.links import Links
 from valkeyctl.dataplane.model import MAX_SHARDS, Spec
 from valkeyctl.dataplane.plan import Plan, Steps
-from valkeyctl.dataplane.room import LIMIT, POLICY, crowded, refusal, warning
+from valkeyctl.dataplane.room import LIMIT, POLICY, crowded, fits_anyway, refusal, warning
 from valkeyctl.dataplane.rounds import Blocked, together
 from valkeyctl.dataplane.shards import decide_shards
 from valkeyctl.dataplane.steps import Action, MigrateSlots, MoveKeys, Wait
@@ -48,6 +48,8 @@ class RoomCheck:
         Errors: Blocked, where there won't be enough of it either. So it is said before anything is changed.
         """
         k = Knowledge(spec, view)
+        if fits_anyway(k, self.settings) and fits_anyway(k, {}):
+            return False
         keys = self._counted(k, view)
         blocked = refusal(crowded(k, keys, self.settings))
         if blocked is not None:

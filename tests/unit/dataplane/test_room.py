@@ -12,7 +12,7 @@ from tests.unit.dataplane.views import absent, change, formed
 from valkeyctl.dataplane import Blocked, Done, Layout, Member, Spec, View, plan, planned_layout
 from valkeyctl.dataplane.knowledge import Knowledge
 from valkeyctl.dataplane.memory import Memory, memory_of
-from valkeyctl.dataplane.room import Crowded, crowded, refusal, warning
+from valkeyctl.dataplane.room import Crowded, crowded, fits_anyway, refusal, warning
 from valkeyctl.dataplane.slots import SlotSet
 
 MB = 1_000_000
@@ -66,6 +66,20 @@ def test_three_shards_do_not_hold_what_four_did() -> None:
 )
 def test_nothing_is_said_where_it_fits_or_nobody_knows(seen: View, settings: Mapping[str, str]) -> None:
     assert found(THREE, seen, settings=settings) == ()
+
+
+@pytest.mark.parametrize(
+    ("part", "settings", "fits"),
+    [(0.49, {}, True), (0.51, {}, False), (0.49, {"maxmemory": str(90 * MB)}, False), (0.9, {"maxmemory": "0"}, True)],
+)
+def test_keys_need_no_counting_where_all_of_a_giver_would_fit(
+    part: float, settings: Mapping[str, str], *, fits: bool
+) -> None:
+    """The worst case: all keys of the shard that goes are in one slot."""
+    seen = view(part)
+    assert fits_anyway(Knowledge(THREE, seen), settings) is fits
+    in_one_slot = {next(iter(FOUR.layout[3])): len(FOUR.layout[3])}
+    assert (found(THREE, seen, in_one_slot, settings) == ()) is fits
 
 
 def test_less_memory_that_is_declared_counts() -> None:
