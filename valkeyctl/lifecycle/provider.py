@@ -14,6 +14,7 @@ from pulumi.output import Unknown
 from pulumi.runtime import rpc
 
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.lifecycle.ending import end_quickly
 from valkeyctl.lifecycle.engine import engine, requested_urn
 from valkeyctl.lifecycle.rendering import render_plainly
 from valkeyctl.lifecycle.serving import serve_many
@@ -26,6 +27,7 @@ WRITE_PATIENCE_S = 10.0
 
 render_plainly()
 serve_many()
+end_quickly()
 engine()  # Made here, under the lock of the import, so that all methods share one.
 ways, urns = Ways(), Urns()
 

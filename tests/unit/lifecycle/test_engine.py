@@ -1,11 +1,14 @@
 """The engine that a provider works for, and what a user reads of an error: in processes as Pulumi starts them."""
 
+import gc
 import json
+import os
+import signal
 import socket
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent import futures
 from contextlib import contextmanager
 from pathlib import Path
@@ -52,6 +55,15 @@ def serving() -> Iterator[tuple[FakeEngine, str, Any]]:
         server.stop(0)
 
 
+class LastWord:
+    """Says, when the modules are taken apart, whether they were left out of the search for garbage."""
+
+    def __del__(
+        self, write: Callable[[int, bytes], int] = os.write, frozen: Callable[[], int] = gc.get_freeze_count
+    ) -> None:
+        write(1, b"left out" if frozen() else b"searched")
+
+
 class Misbehaving(Provider):
     """Fails, tells, or takes its time, as its props say. Pickled by reference to this module."""
 
@@ -63,6 +75,8 @@ class Misbehaving(Provider):
         if props["do"] == "tell":
             engine().progress("half way")
             engine().info("s0-0: meet s1-0")
+        if props["do"] == "stay":
+            vars(sys)["last_word"] = LastWord()
         for _ in range(int(props.get("steps") or 0)):
             engine().require()
             time.sleep(0.2)
@@ -142,6 +156,22 @@ def test_an_idle_provider_ends_with_its_engine() -> None:
         create(stub, do="nothing")
         server.stop(0).wait()
         assert process.wait(timeout=5) == 0
+
+
+@pytest.fixture
+def interruptible() -> Iterator[None]:
+    """What a shell starts in the background ignores SIGINT, and so would its children. Pulumi's don't."""
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    yield
+    signal.signal(signal.SIGINT, before)
+
+
+@pytest.mark.usefixtures("interruptible")
+def test_a_provider_that_is_told_to_end_looks_for_no_garbage_first() -> None:
+    with serving() as (_told, address, _server), provider(address) as (process, stub):
+        create(stub, do="stay")
+        process.send_signal(signal.SIGINT)
+        assert process.communicate(timeout=20)[0] == b"left out"
 
 
 def test_work_stops_at_its_next_step_when_the_engine_is_gone_and_the_process_ends() -> None:
