@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 
 from valkeyctl.kube.access import Api, Object, path_of, terminating
 from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, SENTINEL_NAME
-from valkeyctl.kube.pods import NO_WORKLOAD, PodFacts
+from valkeyctl.kube.pods import NO_WORKLOAD, PodFacts, made_by
 
 
 @dataclass(frozen=True, order=True)
@@ -61,7 +61,7 @@ def _unowned(pod: Object) -> Orphan | None:
     """Of a server or Sentinel that a StatefulSet has made, that nobody owns, and that stays."""
     metadata = pod["metadata"]
     workload, _, ordinal = str(metadata["name"]).rpartition("-")
-    if metadata.get("ownerReferences") or terminating(pod) or metadata.get("generateName") != f"{workload}-":
+    if metadata.get("ownerReferences") or terminating(pod) or not made_by(pod, workload):
         return None
     known = (metadata.get("labels") or {}).get(NAME_LABEL) in ("valkey", SENTINEL_NAME) and ordinal.isdecimal()
     return Orphan(workload, int(ordinal), str(metadata.get("uid") or "")) if known else None

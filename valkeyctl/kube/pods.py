@@ -276,6 +276,11 @@ class _Missing:
         return replace(absent, reason="FailedCreate" if told else "", message=told)
 
 
+def made_by(pod: Object, workload: str) -> bool:
+    """Whether the StatefulSet of this name has made the Pod; also of one that was let go, and has no owner. Pure."""
+    return bool(pod["metadata"].get("generateName") == f"{workload}-")
+
+
 def _lacking(api: Api, namespace: str, name: str, workload: Object) -> tuple[str, ...]:
     """The labels that a StatefulSet selects its Pods by, and the Pod of this name lacks.
 
@@ -285,8 +290,7 @@ def _lacking(api: Api, namespace: str, name: str, workload: Object) -> tuple[str
         pod = api.find(path_of("v1", "pods", namespace, name))
     except ApiForbidden:
         return ()
-    # A Pod that was let go has no owner any more. This still tells who has made it.
-    if pod is None or terminating(pod) or pod["metadata"].get("generateName") != f"{workload['metadata']['name']}-":
+    if pod is None or terminating(pod) or not made_by(pod, str(workload["metadata"]["name"])):
         return ()
     wanted: Mapping[str, str] = (workload.get("spec") or {}).get("selector", {}).get("matchLabels") or {}
     labels = pod["metadata"].get("labels") or {}
