@@ -1,5 +1,6 @@
-"""What was measured is kept: one JSON file a measurement and day in `bench/results/`, with what it was measured on."""
+"""What was measured is kept: one JSON file a measurement in `bench/results/`, with what it was measured on."""
 
+import itertools
 import json
 import os
 import platform
@@ -21,7 +22,7 @@ def core_ms() -> float:
 
 
 def save(name: str, samples: Sequence[Any], **more: object) -> None:
-    """Write the samples, dataclasses each, and whatever else belongs to them; a file of the same day is replaced."""
+    """Write the samples, dataclasses each, and whatever else belongs to them; later ones of a day are numbered."""
     RESULTS.mkdir(exist_ok=True)
     record = {
         "date": time.strftime("%Y-%m-%d"),
@@ -30,7 +31,9 @@ def save(name: str, samples: Sequence[Any], **more: object) -> None:
         **more,
         "samples": [asdict(sample) for sample in samples],
     }
-    path = RESULTS / f"{name}-{time.strftime('%Y-%m-%d')}.json"
+    stem = f"{name}-{record['date']}"
+    paths = (RESULTS / (f"{stem}.json" if number == 1 else f"{stem}-{number}.json") for number in itertools.count(1))
+    path = next(one for one in paths if not one.exists())
     path.write_text(json.dumps(record, indent=1) + "\n")
     print(f"kept in {path}")
 
