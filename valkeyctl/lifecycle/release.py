@@ -6,11 +6,11 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 
-from valkeyctl.dataplane import Member, NodeView, Role, SlotSet, Spec, View, observe, planned_layout
+from valkeyctl.dataplane import Member, NodeView, Role, SlotSet, Spec, View, member_of_host, observe, planned_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.slots import EMPTY, union
 from valkeyctl.dataplane.steps import counted
-from valkeyctl.dataplane.view import JobState, Unreachable
+from valkeyctl.dataplane.view import JobState
 from valkeyctl.dataplane.wording import one_line
 from valkeyctl.kube.access import Api
 from valkeyctl.kube.directory import Directory
@@ -19,6 +19,7 @@ from valkeyctl.kube.labels import status_name, workload_name
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.status import InstanceStatus, read_status
 from valkeyctl.lifecycle.props import Place
+from valkeyctl.lifecycle.provider import WRITE_PATIENCE_S
 from valkeyctl.lifecycle.session import api_of
 
 PATIENCE_S = 30.0
@@ -36,7 +37,8 @@ class ShardFacts:
 
     `replaced`: members of other shards own every slot, as they say themselves, know of none that is this shard's, and
     are moving none to or from anybody else. `moving`: what is on its way to those that answered, or from them, as
-    either end says. `paused`: none is to run. `others_silent`: members of other shards that were asked in vain.
+    either end says. `paused`: none is to run. `said_to_own`: others know one of the silent ones as an owner of slots.
+    `awaited`: the owners in other shards that didn't answer.
     """
 
     answered: Mapping[Member, NodeView]
@@ -45,12 +47,15 @@ class ShardFacts:
     replaced: bool = False
     moving: SlotSet = EMPTY
     paused: bool = False
-    others_silent: tuple[Member, ...] = ()
+    awaited: tuple[Member, ...] = ()
+    said_to_own: bool = False
 
     @property
     def in_doubt(self) -> bool:
         """Whether nothing is known to be there, and an answer that is missing now may yet tell that nothing is."""
-        return self.exists and bool(self.silent) and not (self.replaced or self.paused or _held(self))
+        return (
+            self.exists and bool(self.silent) and not (self.replaced or self.paused or self.said_to_own or _held(self))
+        )
 
     @property
     def has_left(self) -> bool:
@@ -83,7 +88,8 @@ def objection(shard: int, facts: ShardFacts) -> str:
             return (
                 f"shard s{shard} may still hold data: the instance is paused, and what is on its volumes can't be asked"
             )
-        nor = f", nor did {_named(facts.others_silent)}, to say whose the slots are" if facts.others_silent else ""
+        awaited = facts.awaited if facts.in_doubt else ()
+        nor = f", nor did {_named(awaited)}, to say whose the slots are" if awaited else ""
         return f"shard s{shard} may still hold data: {_named(facts.silent)} did not answer{nor}"
     return ""
 
@@ -119,9 +125,10 @@ def require_release(
     patience_s: float = PATIENCE_S,
 ) -> None:
     """Returns where the shard may go. Only reads. What is in doubt is looked at again for `patience_s`, and `waiting`
-    is told why each time. Errors: ShardStillNeeded; those of the API, and of `waiting`.
+    is told why each time. A silent API server is put up with as before any write. Errors: ShardStillNeeded; those of
+    the API, and of `waiting`.
     """
-    api, until = api_of(place, patience_s=patience_s), time.monotonic() + patience_s
+    api, until = api_of(place, patience_s=min(patience_s, WRITE_PATIENCE_S)), time.monotonic() + patience_s
     while not decides_status(status := read_status(api, place.namespace, place.instance)):
         facts = _gather(api, place, shard, credentials, status)
         told = objection(shard, facts)
@@ -178,9 +185,26 @@ def facts_of(shard: int, mine: Collection[Member], view: View) -> ShardFacts:
         for other, slots in _moving(node).items()
         if member.shard == shard or other in ids
     )
-    asked_in_vain = (member for member, outcome in view.outcomes.items() if isinstance(outcome, Unreachable))
-    others = tuple(sorted(member for member in asked_in_vain if member.shard != shard))
-    return ShardFacts(answered, silent, replaced=_own_all(shard, view), moving=moving, others_silent=others)
+    owners = _silent_owners(view)
+    return ShardFacts(
+        answered,
+        silent,
+        replaced=_own_all(shard, view),
+        moving=moving,
+        said_to_own=any(member.shard == shard for member in owners),
+        awaited=tuple(sorted(member for member in owners if member.shard != shard)),
+    )
+
+
+def _silent_owners(view: View) -> set[Member]:
+    """The members that didn't answer, and own slots as those say who did."""
+    named = (
+        member_of_host(node.endpoint.pod.removesuffix(f"-{teller}"), peer.host)
+        for teller, node in view.nodes.items()
+        for peer in node.peers.values()
+        if peer.slots
+    )
+    return {member for member in named if member is not None and member not in view.nodes}
 
 
 def _own_all(shard: int, view: View) -> bool:

@@ -1,5 +1,6 @@
 """When a shard's guard lets it go."""
 
+from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
@@ -96,10 +97,20 @@ def test_a_pod_that_never_started_keeps_no_shard_whose_slots_are_all_elsewhere(t
     assert "s3-0 did not answer" in objection(3, facts_of(3, {s3_0}, absent(three, Member(1, 0))))
 
 
-def test_who_else_would_have_to_answer_is_named_and_waited_for(three: View) -> None:
-    facts = facts_of(3, {Member(3, 0)}, unreachable(three, Member(1, 0)))
+@pytest.mark.parametrize("silence", [absent, unreachable])
+def test_the_owner_whose_answer_is_missing_is_named_and_waited_for(
+    three: View, silence: Callable[[View, Member], View]
+) -> None:
+    """A replica's would change nothing."""
+    facts = facts_of(3, {Member(3, 0)}, silence(silence(three, Member(1, 0)), S2_1))
     assert objection(3, facts).endswith("s3-0 did not answer, nor did s1-0, to say whose the slots are")
     assert facts.in_doubt
+
+
+def test_a_silent_shard_that_others_know_as_an_owner_is_refused_at_once(three: View) -> None:
+    facts = facts_of(2, {S2_0, S2_1}, absent(three, S2_0, S2_1, Member(1, 0)))
+    assert objection(2, facts) == "shard s2 may still hold data: s2-0, s2-1 did not answer"
+    assert not facts.in_doubt
 
 
 @pytest.mark.parametrize(
@@ -222,10 +233,14 @@ def test_silence_is_waited_out_for_a_while_and_that_is_told(fake: FakeApi) -> No
     fake.put(f"{SETS}/sessions-s2", workload(2))
     told: list[str] = []
     with pytest.raises(ShardStillNeeded, match="s2-0, s2-1 did not answer"):
-        require_release(place(fake), 2, None, waiting=told.append, patience_s=2)
-    assert set(told) == {"shard s2 may still hold data: s2-0, s2-1 did not answer; asking again for up to 2 s"}
-    # Each look is a whole new one: here the instance is given up meanwhile.
-    require_release(place(fake), 2, None, waiting=lambda _: formed(fake, destroying="true"))
+        require_release(place(fake), 2, None, waiting=lambda _: None, patience_s=1)
+
+    def give_up(line: str) -> None:
+        told.append(line)
+        formed(fake, destroying="true")
+
+    require_release(place(fake), 2, None, waiting=give_up)  # each look is a whole new one
+    assert told == ["shard s2 may still hold data: s2-0, s2-1 did not answer; asking again for up to 30 s"]
 
 
 def test_a_shard_that_somebody_scaled_to_nothing_is_kept(fake: FakeApi) -> None:
