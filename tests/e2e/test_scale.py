@@ -9,7 +9,7 @@ from valkey.crc import key_slot
 from tests.dataplane.background import Background
 from tests.e2e.conftest import Formed
 from tests.e2e.harness import probe
-from tests.e2e.harness.kube import Kube
+from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
 
@@ -102,7 +102,9 @@ def test_a_scale_out_that_was_killed_and_reverted_loses_nothing(
             running.until(lambda mark: f"{INSTANCE}-s4: asks for no Pod any more" in mark)
             probe.command(kube, formed.namespace, busy, f"CLIENT PAUSE {busy_ms} ALL")
         stack.finish(running)
-    assert probe.layout(probe.eventually_ready(kube, formed.namespace, INSTANCE, timeout_s=30)) == before
+    if busy_ms:  # a guard that came before the pause hasn't waited for its end
+        eventually(f"{busy} answers", lambda: _answers(kube, formed.namespace, busy) or None, timeout_s=30)
+    assert probe.layout(probe.assert_ready(kube, formed.namespace, INSTANCE)) == before
     assert gone(kube, formed.namespace, 3)
     assert gone(kube, formed.namespace, 4)
     assert client.lost(INSTANCE, written) == []
@@ -191,6 +193,10 @@ class Holding(Background):
 
     def _hold(self, spec: dict[str, object]) -> None:
         self._kube.patch("leases", self._namespace, INSTANCE, {"spec": spec})
+
+
+def _answers(kube: Kube, namespace: str, pod: str) -> bool:
+    return any(node.pod == pod for node in probe.ask_those_that_answer(kube, namespace, INSTANCE).values())
 
 
 def _killed_at(stack: Stack, word: int) -> None:
