@@ -46,6 +46,11 @@ class Endpoint:
     bus_port: int = field(default=BUS_PORT, compare=False)
     leaving: bool = False
 
+    @property
+    def instance(self) -> str:
+        """The name of its instance, as the Pod of a cluster's member has it."""
+        return self.pod.removesuffix(f"-{self.member}")
+
 
 @dataclass(frozen=True)
 class Address:

@@ -122,7 +122,7 @@ def _refuse_another(endpoint: Endpoint, host: str) -> None:
     """Raises ConnectFailed where another member of the instance answers: Pods get each other's addresses when their
     node restarts. What this one is told would be done to that one.
     """
-    other = member_of_host(endpoint.pod.removesuffix(f"-{endpoint.member}"), host)
+    other = member_of_host(endpoint.instance, host)
     if other not in (None, endpoint.member):
         raise errors.ConnectFailed(f"{other} answers there now", where=where(endpoint))
 

@@ -199,8 +199,8 @@ def facts_of(shard: int, mine: Collection[Member], view: View) -> ShardFacts:
 def _silent_owners(view: View) -> set[Member]:
     """The members that didn't answer, and own slots as those say who did."""
     named = (
-        member_of_host(node.endpoint.pod.removesuffix(f"-{teller}"), peer.host)
-        for teller, node in view.nodes.items()
+        member_of_host(node.endpoint.instance, peer.host)
+        for node in view.nodes.values()
         for peer in node.peers.values()
         if peer.slots
     )
