@@ -12,7 +12,7 @@ from bench import hand
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.sandbox import INSTANCE
-from tests.e2e.test_roll import uids
+from tests.e2e.rollouts.test_roll import uids
 
 SHARDS, REPLICAS = 3, 1
 NEW = SHARDS

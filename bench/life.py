@@ -26,7 +26,7 @@ from tests.e2e.harness.client import Client
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
-from tests.e2e.test_roll import NO_IMAGE, ROLL_S, uids
+from tests.e2e.rollouts.test_roll import NO_IMAGE, ROLL_S, uids
 
 Objects = list[dict[str, Any]]
 REST, OUT, IN, ROLL, MEND, HANDOVER = "at rest", "scale-out 3→4", "scale-in 4→3", "roll", "mend", "handover"

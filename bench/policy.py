@@ -14,9 +14,9 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from bench.record import save
+from tests.e2e.deployment.test_policies_environments import Environment
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import Sandbox
-from tests.e2e.test_policies_environments import Environment
 
 LOADS_IN_S, ADDS_S = 3.0, 1.0
 PACK = ("--policy-pack", "policies", "--policy-pack-config", "policies/profiles/prod.json")

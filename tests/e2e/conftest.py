@@ -1,7 +1,5 @@
 """Fixtures of the end-to-end tests: a sandbox for each, and one formed cluster for those that only look at it."""
 
-import os
-import random
 import re
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, contextmanager
@@ -19,7 +17,7 @@ from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.probe import Node, ask, ask_those_that_answer, assert_ready, command, faults
 from tests.e2e.harness.program import Result, Stack
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
-from tests.run import BEGIN_UNTIL
+from tests.e2e.platform.platform import local
 
 _FAILED = pytest.StashKey[str]()
 
@@ -28,15 +26,6 @@ _FAILED = pytest.StashKey[str]()
 def kube() -> Kube:
     """The API server of the local cluster."""
     return Kube()
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Another order of the files each day: there may be no time for the last ones. All workers need the same one."""
-    day = int(float(os.environ.get(BEGIN_UNTIL, "0")) // 86400)
-    files = sorted({item.path.stem for item in items if item.path.parent.name in ("e2e", "long")})
-    random.Random(day).shuffle(files)  # noqa: S311 - nothing is secret here
-    items.sort(key=lambda item: files.index(item.path.stem) if item.path.stem in files else len(files))
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
@@ -187,3 +176,11 @@ def thaw() -> Iterator[list[inside.Process]]:
     yield frozen
     for process in frozen:
         process.thaw()
+
+
+@pytest.fixture
+def repaired() -> Iterator[None]:
+    """Restore the local cluster after a test that injects node or network faults. Fail if that is not possible."""
+    yield
+    done = local("up")
+    assert done.code == 0, done.err

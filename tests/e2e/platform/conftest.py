@@ -8,7 +8,7 @@ import pytest
 
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.platform.own import Own, owned
-from tests.e2e.platform.platform import Namespace, local
+from tests.e2e.platform.platform import Namespace
 
 
 @pytest.fixture
@@ -21,14 +21,6 @@ def namespace(request: pytest.FixtureRequest, kube: Kube) -> Iterator[Namespace]
         yield Namespace(kube, name)
     finally:
         kube.delete_namespace(name)
-
-
-@pytest.fixture
-def repaired() -> Iterator[None]:
-    """For a test that plays faults: afterwards `up` brings everything back, and must be able to."""
-    yield
-    done = local("up")
-    assert done.code == 0, done.err
 
 
 @pytest.fixture

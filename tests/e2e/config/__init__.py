@@ -1,0 +1,1 @@
+"""Changes to settings, passwords and certificates of a running instance."""

@@ -1,0 +1,83 @@
+"""A password that changes in its Secret: in effect within seconds, with no Pod restarted."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+
+import pytest
+
+from tests.e2e.config.test_live_settings import lives, pods_of
+from tests.e2e.harness import direct, probe
+from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.leaks import leaks
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
+
+#: From the word of the API server to all servers.
+SECONDS = 15
+#: How long the former password is taken, and some more for a busy machine.
+OLD_PASSWORD_GONE_S = 240
+
+
+@pytest.mark.timeout(900)
+def test_a_changed_password_is_taken_within_seconds_and_replication_goes_on(sandbox: Sandbox, kube: Kube) -> None:
+    stack = sandbox.stack(config=tiny())
+    stack.up()
+    namespace, client = sandbox.namespace, sandbox.client(stack)
+    secret = stack.outputs()[INSTANCE]["secretName"]
+    before, synced = lives(kube, namespace), full_copies(kube, namespace)
+    first = probe_password(kube, namespace)
+    second = "another-Pässwört $(id) \\x"
+    with client.writing(INSTANCE, wait=1) as record:
+        time.sleep(1)
+        kube.patch("secrets", namespace, secret, {"stringData": {"password": second}})
+        eventually("all servers take the new password", all_take(kube, namespace, second), timeout_s=SECONDS)
+        assert all_take(kube, namespace, first)(), "and the former one too, for whoever has not read the new one"
+        stack.up()
+        probe.assert_ready(kube, namespace, INSTANCE, shards=1)
+        eventually(
+            "no server takes the former password",
+            lambda: not any(takes(kube, namespace, pod, first) for pod in names(kube, namespace)),
+            timeout_s=OLD_PASSWORD_GONE_S,
+            pause_s=5,
+        )
+    assert record.errors == {}
+    assert client.lost(INSTANCE, record.acknowledged) == []
+    assert full_copies(kube, namespace) == synced, "no replica had to begin anew"
+    assert lives(kube, namespace) == before
+    assert leaks(kube, stack, namespace, [first, second]) == []
+    # Whoever has to sign in again can: a replica to its primary, after both have been parted.
+    for pod in names(kube, namespace):
+        probe.command(kube, namespace, pod, "CLIENT KILL TYPE replica")
+    probe.eventually_ready(kube, namespace, INSTANCE, shards=1, timeout_s=60)
+
+
+def names(kube: Kube, namespace: str) -> list[str]:
+    return [str(pod["metadata"]["name"]) for pod in pods_of(kube, namespace)]
+
+
+def full_copies(kube: Kube, namespace: str) -> dict[str, str]:
+    """How many full copies each server has given."""
+    found = {pod: probe.command(kube, namespace, pod, "INFO stats") for pod in names(kube, namespace)}
+    return {pod: next(line for line in text.splitlines() if "sync_full" in line) for pod, text in found.items()}
+
+
+def takes(kube: Kube, namespace: str, pod: str, password: str) -> bool:
+    """Whether a server lets somebody in who comes anew with this password."""
+    found = kube.get("pods", namespace, pod)
+    assert found is not None
+    try:
+        with direct.talk(found, password=password) as server:
+            return server.ask("PING").strip() == "PONG"
+    except direct.UnreachableError as error:
+        if "invalid username-password pair" not in str(error):
+            raise
+        return False
+
+
+def all_take(kube: Kube, namespace: str, password: str) -> Callable[[], bool]:
+    return lambda: all(takes(kube, namespace, pod, password) for pod in names(kube, namespace))
+
+
+def probe_password(kube: Kube, namespace: str) -> str:
+    return kube.execute(namespace, f"{INSTANCE}-s0-0", ["cat", "/run/valkey/password"]).out

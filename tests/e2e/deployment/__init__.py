@@ -1,0 +1,1 @@
+"""First deployment: previews, stack config, ownership, scheduling failures and the policy pack."""

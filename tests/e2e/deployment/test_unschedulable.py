@@ -1,0 +1,79 @@
+"""A Pod that fits on no node: `up` ends at its deadline and says which, and why."""
+
+import json
+
+from tests.e2e.harness import probe
+from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.quota import allow_pods, lift
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
+
+DEADLINE_S = 15
+
+
+def test_up_ends_at_its_deadline_and_names_pod_and_reason(sandbox: Sandbox, kube: Kube) -> None:
+    stack = sandbox.stack(config=tiny(resources={"requests": {"cpu": "64"}}, timeoutSeconds=DEADLINE_S))
+    failed = stack.up(expect=-1)
+    took = failed.log.at(f"failed create Topology {INSTANCE}") - failed.log.at(f"start create Topology {INSTANCE}")
+    assert DEADLINE_S - 2 < took < DEADLINE_S + 10
+    assert f"{INSTANCE}-s0-0" in failed.output
+    assert "nsufficient cpu" in failed.output
+    assert "Traceback" not in failed.output
+
+    status = kube.get("configmaps", sandbox.namespace, f"{INSTANCE}-status")
+    assert status is not None
+    told = json.dumps(status["data"])
+    assert "PodUnschedulable" in told
+    assert f"{INSTANCE}-s0-0" in told
+    ours = [
+        event
+        for event in kube.items("events", sandbox.namespace)
+        if event["involvedObject"]["kind"] == "StatefulSet" and event["source"].get("component") == "valkeyctl"
+    ]
+    assert any(event["type"] == "Warning" and "nsufficient cpu" in event["message"] for event in ours), ours
+
+    shown = stack.valkeyctl("status", "--namespace", sandbox.namespace)
+    assert f"{INSTANCE}-s0-0" in shown
+    assert "nsufficient cpu" in shown
+
+    # The corrected config mends it: Pods of the former template that don't run are replaced.
+    stack.configure({INSTANCE: tiny()})
+    mended = stack.up()
+    assert "replace its Pod, which couldn't start (PodUnschedulable)" in mended.output
+    probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1)
+
+
+def test_one_pod_too_many_leaves_the_rest_formed(sandbox: Sandbox, kube: Kube) -> None:
+    # Three of four Pods may exist: what can be formed is formed, and the missing one is named.
+    kube.create_namespace(sandbox.namespace)
+    allow_pods(kube, sandbox.namespace, 3)
+    stack = sandbox.stack(config=tiny(shards=2, timeoutSeconds=DEADLINE_S))
+    failed = stack.up(expect=-1)
+    declared = {f"{INSTANCE}-s{shard}-{ordinal}" for shard in range(2) for ordinal in range(2)}
+    missing = declared - {pod["metadata"]["name"] for pod in kube.items("pods", sandbox.namespace)}
+    assert len(missing) == 1
+    assert missing.pop() in failed.output
+    assert "exceeded quota" in failed.output
+
+    def serves() -> bool:
+        try:
+            nodes = probe.ask(kube, sandbox.namespace, INSTANCE)
+        except probe.SilentError:
+            return False
+        formed = all(node.cluster["cluster_state"] == "ok" for node in nodes.values())
+        return formed and probe.spread(nodes) == [8192, 8192]
+
+    # On a slow machine the deadline passes first, and the agents finish it.
+    eventually("the three that exist serve", serves, timeout_s=90)
+    lift(kube, sandbox.namespace)
+    stack.up()
+    probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=2)
+
+
+def test_shards_that_have_left_make_room_for_more_replicas(sandbox: Sandbox, kube: Kube) -> None:
+    """Pulumi deletes them only at the end: until then no Pod more may be, and all would wait for ever."""
+    stack = sandbox.stack(config=tiny(shards=2))
+    stack.up()
+    allow_pods(kube, sandbox.namespace, 4)
+    stack.configure({INSTANCE: tiny(shards=1, replicas=2)})
+    assert f"{INSTANCE}-s1: asks for no Pod any more" in stack.up().output
+    probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1, replicas=2)

@@ -1,0 +1,1 @@
+"""SIGKILL of Pulumi or of the provider process at every step of an update."""

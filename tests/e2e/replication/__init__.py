@@ -1,0 +1,1 @@
+"""Changes and faults in the `replica` and `failover` topologies."""

@@ -1,0 +1,1 @@
+"""Rolling updates, upgrades and switchovers of a cluster."""

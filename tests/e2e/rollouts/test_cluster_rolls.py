@@ -1,0 +1,184 @@
+"""Restarts on demand and for a setting, rolls that find no room, and roles that move as declared or to other zones."""
+
+from collections import Counter
+from collections.abc import Callable, Iterable
+from itertools import product
+
+import pytest
+
+from tests.e2e.config.test_live_settings import FIRST, current_revisions, lives, told
+from tests.e2e.conftest import Formed
+from tests.e2e.harness import probe
+from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.quota import allow_no_jobs
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
+from tests.e2e.rollouts.test_roll import GAP_MS, MORE_MEMORY, ROLL_S, roll, uids
+
+NO_ROOM = {"requests": {"cpu": "64", "memory": "32Mi"}, "limits": {"memory": "64Mi"}}
+
+pytestmark = pytest.mark.timeout(1200)
+
+
+def zones(kube: Kube, namespace: str) -> dict[str, str]:
+    """The zone that each Pod of the instance is in."""
+    nodes = {node["metadata"]["name"]: node for node in kube.request("GET", "/api/v1/nodes")["items"]}
+    return {
+        pod["metadata"]["name"]: nodes[pod["spec"]["nodeName"]]["metadata"]["labels"]["topology.kubernetes.io/zone"]
+        for pod in kube.items("pods", namespace, f"app.kubernetes.io/instance={INSTANCE}")
+    }
+
+
+def test_roles_move_as_declared_and_come_back_after_an_incident(sandbox: Sandbox, kube: Kube) -> None:
+    stack = sandbox.stack()
+    stack.up()
+    namespace, client = sandbox.namespace, sandbox.client(stack)
+    stack.configure({INSTANCE: small(primaries={0: 1, 2: 1})})
+    with client.writing(INSTANCE) as record:
+        done = stack.up()
+    # The provider of dynamic resources is told the stack's config, and so any change of it.
+    assert set(done.changes()) - {"pulumi-python default"} == {f"Topology {INSTANCE}"}
+    nodes = probe.assert_ready(kube, namespace, INSTANCE)
+    assert [probe.primary_of(nodes, shard).pod[-1] for shard in range(3)] == ["1", "0", "1"]
+    assert client.lost(INSTANCE, record.acknowledged) == []
+    assert record.gap_ms < GAP_MS, record
+
+    stack.configure({INSTANCE: small(preferOrdinalZero=True)})
+    stack.up()
+    nodes = probe.assert_ready(kube, namespace, INSTANCE)
+    assert [probe.primary_of(nodes, shard).pod[-1] for shard in range(3)] == ["0", "0", "0"]
+
+    # A failover takes a role elsewhere: nothing is wrong with that, and the next `up` takes it back.
+    probe.command(kube, namespace, f"{INSTANCE}-s1-1", "CLUSTER FAILOVER")
+
+    def moved() -> bool:
+        return probe.primary_of(probe.ask(kube, namespace, INSTANCE), 1).pod == f"{INSTANCE}-s1-1"
+
+    eventually("the role has moved", moved, timeout_s=30)
+    seen = stack.run("preview")
+    assert "s1-0: take the primary's role over from s1-1" in seen.output
+    stack.up()
+    nodes = probe.assert_ready(kube, namespace, INSTANCE)
+    assert probe.primary_of(nodes, 1).pod == f"{INSTANCE}-s1-0"
+
+    # From where a zone has the most primaries that it can have, they are spread to where it has as few as can be.
+    places = zones(kube, namespace)
+
+    def most(ordinals: Iterable[int]) -> int:
+        return max(Counter(places[f"{INSTANCE}-s{shard}-{ordinal}"] for shard, ordinal in enumerate(ordinals)).values())
+
+    ways = sorted(product((0, 1), repeat=3), key=most)
+    assert most(ways[0]) < most(ways[-1]), places
+    stack.configure({INSTANCE: small(primaries=dict(enumerate(ways[-1])))})
+    stack.up()
+    stack.configure({INSTANCE: small(spreadPrimaries=True)})
+    seen = stack.run("preview")
+    assert "to do: s" in seen.output
+    assert "take the primary's role over" in seen.output
+    with client.writing(INSTANCE) as record:
+        stack.up()
+    nodes = probe.assert_ready(kube, namespace, INSTANCE)
+    assert most(int(probe.primary_of(nodes, shard).pod[-1]) for shard in range(3)) == most(ways[0]), places
+    assert client.lost(INSTANCE, record.acknowledged) == []
+    stack.run("preview", "--expect-no-changes")
+
+
+def test_a_roll_to_pods_that_find_no_room_stops_at_the_first_and_is_mended(sandbox: Sandbox, kube: Kube) -> None:
+    stack = sandbox.stack(config=tiny())
+    stack.up()
+    namespace, client = sandbox.namespace, sandbox.client(stack)
+    before, written = uids(kube, namespace), client.write(INSTANCE, 500)
+    stack.configure({INSTANCE: tiny(resources=NO_ROOM, timeoutSeconds=30)})
+    failed = stack.up(expect=-1, timeout_s=ROLL_S)
+    assert "nsufficient cpu" in failed.output
+    assert "won't come up again if they restart before this is mended" in failed.output
+    assert len(set(uids(kube, namespace).values()) - set(before.values())) == 1, "it stopped at the first"
+    assert client.lost(INSTANCE, written) == []
+    roll(stack, tiny(resources=MORE_MEMORY))
+    probe.assert_ready(kube, namespace, INSTANCE, shards=1)
+    assert client.lost(INSTANCE, written) == []
+
+
+def test_a_setting_that_could_not_be_tried_stops_a_roll_at_the_first_and_is_corrected(
+    sandbox: Sandbox, kube: Kube
+) -> None:
+    """Servers of the former version are no judges of it, and none of the new one may be started for it.
+
+    Servers are told it while they run, so that the Pods' template is the same without it.
+    """
+    stack = sandbox.stack(config=tiny(version="8.1"))
+    stack.up()
+    namespace, client = sandbox.namespace, sandbox.client(stack)
+    before, written = uids(kube, namespace), client.write(INSTANCE, 500)
+    allow_no_jobs(kube, namespace)
+    stack.configure({INSTANCE: tiny(version="9.1", config={"locale-collate": "xx_NOWHERE"})})
+    failed = stack.up(expect=-1, timeout_s=ROLL_S)
+    assert "could not be tried" in failed.output
+    assert "Failed to configure LOCALE" in failed.output, "the server's own words"
+    assert "won't come up again if they restart before this is mended" in failed.output
+    assert len(set(uids(kube, namespace).values()) - set(before.values())) == 1, "it stopped at the first"
+    mended = roll(stack, tiny(version="9.1"))
+    assert "replace its Pod, which couldn't start (CrashLoopBackOff)" in mended.output
+    probe.assert_ready(kube, namespace, INSTANCE, shards=1)
+    assert client.lost(INSTANCE, written) == []
+
+
+def test_an_only_copy_on_a_volume_is_replaced_without_consent(sandbox: Sandbox, kube: Kube) -> None:
+    config = tiny(replicas=0, persistence={"size": "64Mi"})
+    stack = sandbox.stack(config=config)
+    stack.up()
+    before, client = uids(kube, sandbox.namespace), sandbox.client(stack)
+    # Its client doesn't find the only server at another address.
+    with client.writing(INSTANCE, most_gap_ms=None) as record:
+        roll(stack, {**config, "restart": "now"})
+        probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1, replicas=0)
+    assert not set(uids(kube, sandbox.namespace).values()) & set(before.values())
+    assert client.lost(INSTANCE, record.acknowledged) == []
+
+
+def test_a_new_token_restarts_everything_once(sandbox: Sandbox, kube: Kube) -> None:
+    stack = sandbox.stack(config=tiny(shards=2, persistence={"size": "64Mi"}))
+    stack.up()
+    namespace, client = sandbox.namespace, sandbox.client(stack)
+    before = uids(kube, namespace)
+    ids = {pod: node.node_id for pod, node in probe.assert_ready(kube, namespace, INSTANCE, shards=2).items()}
+    with client.writing(INSTANCE) as record:
+        config = tiny(shards=2, restart="now", rollout={"maxParallelShards": 2}, persistence={"size": "64Mi"})
+        roll(stack, config)
+    nodes = probe.assert_ready(kube, namespace, INSTANCE, shards=2)
+    assert {pod: node.node_id for pod, node in nodes.items()} == ids, "on their volumes they are the same members"
+    assert not set(uids(kube, namespace).values()) & set(before.values())
+    assert client.lost(INSTANCE, record.acknowledged) == []
+    after = uids(kube, namespace)
+    stack.up()
+    assert uids(kube, namespace) == after
+
+
+def test_a_setting_that_a_start_needs_replaces_the_pods(shared: Callable[..., Formed], kube: Kube) -> None:
+    formed = shared(config=FIRST)
+    stack, namespace = formed.stack, formed.namespace
+    revisions = current_revisions(kube, namespace)
+    stack.configure({INSTANCE: small(config={"tcp-backlog": 300})})
+    seen = stack.run("preview", "--diff").output
+    assert "restart" in seen
+    assert "tcp-backlog" in seen
+    assert "replace Pods of shard 0" in seen
+    with formed.client.writing(INSTANCE) as record:
+        stack.up(timeout_s=400)
+    assert formed.client.lost(INSTANCE, record.acknowledged) == []
+    assert current_revisions(kube, namespace) != revisions
+    assert {str(revision) for _, revision, _ in lives(kube, namespace)} == current_revisions(kube, namespace)
+    assert told(kube, namespace, "tcp-backlog") == {"300"}
+
+
+def test_an_upgrade_of_all_shards_loses_no_write(sandbox: Sandbox, kube: Kube) -> None:
+    stack = sandbox.stack(config=small(version="8.1"))
+    stack.up()
+    namespace, client = sandbox.namespace, sandbox.client(stack)
+    written = client.write(INSTANCE, 2000)
+    stack.configure({INSTANCE: small(version="9.1")})
+    with client.writing(INSTANCE) as record:
+        stack.up(timeout_s=ROLL_S)
+    nodes = probe.assert_ready(kube, namespace, INSTANCE)
+    assert {node.server["valkey_version"][:4] for node in nodes.values()} == {"9.1."}
+    assert record.gap_ms < GAP_MS, record
+    assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []

@@ -1,0 +1,213 @@
+"""Pods that are replaced by `up`, roles that move, members that are taken out: under a writer, and nothing is lost.
+
+How long writes stop is measured in `bench/`; here it is only bounded loosely.
+"""
+
+import re
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from tests.e2e.harness import probe
+from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.program import Result, Stack
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
+
+#: A roll of six Pods, on a machine that runs other tests beside it.
+ROLL_S = 400
+#: What a failover would take; a handover takes a hundredth of it.
+GAP_MS = 5000
+#: With one Pod stuck and another lost. `bench.life` holds it to what is promised to users, on a machine that does
+#: nothing else: here two or three tests share the processors.
+MENDED_S = 120
+NO_IMAGE = "valkey/valkey:9.1.987"
+MORE_MEMORY = {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"memory": "72Mi"}}
+
+pytestmark = pytest.mark.timeout(1200)
+
+
+def uids(kube: Kube, namespace: str) -> dict[str, str]:
+    pods = kube.items("pods", namespace, f"app.kubernetes.io/instance={INSTANCE}")
+    return {pod["metadata"]["name"]: pod["metadata"]["uid"] for pod in pods}
+
+
+def steps(done: Result) -> list[str]:
+    """What a roll did, in its order; each line is shown once while it works, and some of them again at the end."""
+    pattern = r"s\d+-\d+: (?:replace its Pod|take the primary's role over from s\d+-\d+)"
+    return list(dict.fromkeys(re.findall(pattern, done.output)))
+
+
+def in_order(lines: list[str]) -> Iterator[str]:
+    """What is wrong with the order of a roll of three shards with a replica each."""
+    for shard in range(3):
+        mine = [line for line in lines if line.startswith(f"s{shard}-")]
+        kinds = ["role" if "role over" in line else "replace" for line in mine]
+        if kinds != ["replace", "role", "replace"]:
+            yield f"shard {shard}: {mine}"
+        elif not mine[0].split(":")[0] == mine[1].split(":")[0] != mine[2].split(":")[0]:
+            yield f"shard {shard}: the replica that is new takes over, and then its former primary goes: {mine}"
+    if [line.partition("-")[0] for line in lines] != sorted(line.partition("-")[0] for line in lines):
+        yield f"one shard after the other: {lines}"
+
+
+def roll(stack: Stack, config: dict[str, Any]) -> Result:
+    stack.configure({INSTANCE: config})
+    return stack.up(timeout_s=ROLL_S)
+
+
+def test_changed_resources_replace_every_pod_in_order_and_lose_nothing(sandbox: Sandbox, kube: Kube) -> None:
+    stack = sandbox.stack()
+    stack.up()
+    namespace, client = sandbox.namespace, sandbox.client(stack)
+    before, written = uids(kube, namespace), client.write(INSTANCE, 1000)
+    stack.configure({INSTANCE: small(resources=MORE_MEMORY)})
+    seen = stack.run("preview")
+    for shard in range(3):
+        assert re.search(
+            rf"replace Pods of shard {shard}: s{shard}-\d, then the role moves from s{shard}-\d", seen.output
+        )
+    with client.writing(INSTANCE) as record:
+        done = stack.up(timeout_s=ROLL_S)
+        probe.assert_ready(kube, namespace, INSTANCE)
+    assert record.gap_ms < GAP_MS, record
+    assert list(in_order(steps(done))) == []
+    after = uids(kube, namespace)
+    assert set(after) == set(before)
+    assert not set(after.values()) & set(before.values()), "every Pod is a new one"
+    assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
+    stack.run("preview", "--expect-no-changes")
+
+
+def test_an_upgrade_keeps_the_data_and_a_downgrade_is_refused(sandbox: Sandbox, kube: Kube) -> None:
+    config = tiny(persistence={"size": "64Mi"})
+    older = {**config, "version": "8.1"}
+    stack = sandbox.stack(config=older)
+    stack.up()
+    namespace, client = sandbox.namespace, sandbox.client(stack)
+    assert _lines(probe.assert_ready(kube, namespace, INSTANCE, shards=1)) == {"8.1."}
+    assert stack.outputs()[INSTANCE]["serverVersion"].startswith("8.1.")
+    written = client.write(INSTANCE, 2000)
+    with client.writing(INSTANCE) as record:
+        roll(stack, {**config, "version": "9.1"})
+    assert _lines(probe.assert_ready(kube, namespace, INSTANCE, shards=1)) == {"9.1."}
+    assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
+    assert stack.outputs()[INSTANCE]["serverVersion"].startswith("9.1.")
+
+    stack.configure({INSTANCE: older})
+    refused = stack.run("preview", expect=-1)
+    assert "a server of an older line can't read the data of a newer one" in refused.output
+    assert "Traceback" not in refused.output
+    before = uids(kube, namespace)
+    stack.up(expect=-1)
+    assert uids(kube, namespace) == before
+    sets = kube.items("statefulsets", namespace, f"app.kubernetes.io/instance={INSTANCE}")
+    images = {one["spec"]["template"]["spec"]["containers"][0]["image"] for one in sets}
+    assert all("9.1" in image for image in images), "nothing was written"
+
+
+def _lines(nodes: dict[str, probe.Node]) -> set[str]:
+    """The lines of versions that they run."""
+    return {node.server["valkey_version"][:4] for node in nodes.values()}
+
+
+def test_a_stuck_roll_stops_at_the_first_pod_and_a_corrected_config_mends_it(sandbox: Sandbox, kube: Kube) -> None:
+    stack = sandbox.stack(config=tiny(shards=2))
+    stack.up()
+    namespace, client = sandbox.namespace, sandbox.client(stack)
+    before, written = uids(kube, namespace), client.write(INSTANCE, 500)
+    stack.configure({INSTANCE: tiny(shards=2, image=NO_IMAGE)})
+    with client.writing(INSTANCE) as record:
+        failed = stack.up(expect=-1, timeout_s=ROLL_S)
+    assert "image" in failed.output
+    assert "won't come up again if they restart before this is mended" in failed.output
+    after = uids(kube, namespace)
+    replaced = [pod for pod, uid in after.items() if uid != before[pod]]
+    assert len(replaced) == 1, "it stopped at the first"
+    assert record.errors == {}
+    assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
+
+    # Another Pod of another shard is lost meanwhile: a replica, which comes back as stuck as the first.
+    nodes = probe.ask_those_that_answer(kube, namespace, INSTANCE)
+    other = next(node.pod for node in nodes.values() if not node.is_primary and node.pod not in replaced)
+    kube.delete("pods", namespace, other, grace_s=0)
+    eventually("it comes back", lambda: uids(kube, namespace).get(other) not in (None, after[other]), timeout_s=60)
+    stack.configure({INSTANCE: tiny(shards=2, resources=MORE_MEMORY)})
+    mended = stack.up(timeout_s=ROLL_S)
+    assert mended.seconds <= MENDED_S
+    first = [line for line in mended.output.splitlines() if "replace its Pod" in line][:2]
+    assert all("couldn't start" in line for line in first), first
+    probe.assert_ready(kube, namespace, INSTANCE, shards=2)
+    assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
+
+
+def test_the_only_copies_are_replaced_with_consent_alone(sandbox: Sandbox, kube: Kube) -> None:
+    stack = sandbox.stack(config=tiny(replicas=0))
+    stack.up()
+    before = uids(kube, sandbox.namespace)
+    stack.configure({INSTANCE: tiny(replicas=0, restart="now")})
+    refused = stack.run("preview", expect=-1)
+    assert "has the only copy of its shard's data" in refused.output
+    assert "allowDataLoss: true" in refused.output
+    assert uids(kube, sandbox.namespace) == before
+    done = roll(stack, tiny(replicas=0, restart="now", allowDataLoss=True))
+    assert "the data goes with the Pod" in done.output
+    probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1, replicas=0)
+    assert not set(uids(kube, sandbox.namespace).values()) & set(before.values())
+
+
+def test_fewer_replicas_never_cut_off_a_primary(sandbox: Sandbox, kube: Kube) -> None:
+    stack = sandbox.stack(config=tiny(shards=2, replicas=2, primaries={0: 2, 1: 1}))
+    stack.up()
+    namespace, client = sandbox.namespace, sandbox.client(stack)
+    nodes = probe.assert_ready(kube, namespace, INSTANCE, shards=2, replicas=2)
+    assert probe.primary_of(nodes, 0).pod == f"{INSTANCE}-s0-2"
+    written = client.write(INSTANCE, 500)
+    stack.configure({INSTANCE: tiny(shards=2, replicas=1)})
+    seen = stack.run("preview")
+    assert "move the role of s0-2, a primary, to a member that stays" in seen.output
+    with client.writing(INSTANCE) as record:
+        stack.up(timeout_s=ROLL_S)
+    nodes = probe.assert_ready(kube, namespace, INSTANCE, shards=2)
+    assert probe.primary_of(nodes, 1).pod == f"{INSTANCE}-s1-1", "a role that may stay isn't moved"
+    assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
+    stack.run("preview", "--expect-no-changes")
+
+    stack.configure({INSTANCE: tiny(shards=2, replicas=2)})
+    stack.up()
+    probe.assert_ready(kube, namespace, INSTANCE, shards=2, replicas=2)
+    assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
+
+
+def test_an_upgrade_that_was_killed_is_finished_by_the_next_up(sandbox: Sandbox, kube: Kube) -> None:
+    stack = sandbox.stack(config=tiny(version="8.1"))
+    stack.up()
+    namespace, client = sandbox.namespace, sandbox.client(stack)
+    before = uids(kube, namespace)
+    stack.configure({INSTANCE: tiny(version="9.1")})
+    with client.writing(INSTANCE) as record:
+        running = stack.start("up", "--yes", "--skip-preview")
+        running.until(lambda mark: "role over" in mark, timeout_s=ROLL_S)
+        running.kill()
+        stack.cancel()
+        stack.up(timeout_s=ROLL_S)
+    assert _lines(probe.assert_ready(kube, namespace, INSTANCE, shards=1)) == {"9.1."}
+    assert not set(uids(kube, namespace).values()) & set(before.values())
+    assert client.lost(INSTANCE, record.acknowledged) == []
+
+
+def test_an_upgrade_with_one_more_shard_that_was_killed_can_do_without_the_shard(sandbox: Sandbox, kube: Kube) -> None:
+    """Nobody can take slots back from a newer server: so it gets none before all are upgraded."""
+    stack = sandbox.stack(config=tiny(version="8.1"))
+    stack.up()
+    namespace, client = sandbox.namespace, sandbox.client(stack)
+    stack.configure({INSTANCE: tiny(version="9.1", shards=2)})
+    with client.writing(INSTANCE) as record:
+        running = stack.start("up", "--yes", "--skip-preview")
+        running.until(lambda mark: "replace its Pod" in mark, timeout_s=ROLL_S)
+        running.kill()
+        stack.cancel()
+        stack.configure({INSTANCE: tiny(version="9.1")})
+        stack.up(timeout_s=ROLL_S)
+    assert _lines(probe.assert_ready(kube, namespace, INSTANCE, shards=1)) == {"9.1."}
+    assert client.lost(INSTANCE, record.acknowledged) == []

@@ -1,0 +1,1 @@
+"""Scale-out and scale-in of a cluster, also when interrupted."""

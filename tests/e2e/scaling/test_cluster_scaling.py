@@ -1,0 +1,103 @@
+"""Slots that move by keys, as on Valkey 8.1, and to a layout in which shards give and take."""
+
+from collections.abc import Callable
+
+import pytest
+
+from tests.e2e.conftest import Formed
+from tests.e2e.harness import probe
+from tests.e2e.harness.dataset import IN_FLIGHT
+from tests.e2e.harness.kube import Kube
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
+from tests.e2e.kills.test_killed import killed
+from tests.e2e.scaling.test_scale import gone, scale_out_and_in, stop_a_scale_in
+
+pytestmark = pytest.mark.timeout(900)
+SCALED_S = 300
+
+
+def test_scales_out_and_in_by_keys(sandbox: Sandbox, kube: Kube) -> None:
+    scale_out_and_in(sandbox, kube, version="8.1")
+
+
+def test_four_times_as_many_shards_and_back(sandbox: Sandbox, kube: Kube) -> None:
+    stack = sandbox.stack(config=small(replicas=0))
+    stack.up()
+    client = sandbox.client(stack)
+    written = client.write(INSTANCE, 3000)
+    for shards, spread in ((12, [1365] * 8 + [1366] * 4), (3, [5461, 5461, 5462])):
+        stack.configure({INSTANCE: small(shards=shards, replicas=0)})
+        with client.writing(INSTANCE) as record:
+            stack.up(timeout_s=SCALED_S)
+        assert probe.spread(probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=shards, replicas=0)) == spread
+        written = [*written, *record.acknowledged]
+        assert record.errors == {}
+    assert client.lost(INSTANCE, written) == []
+    stack.run("preview", "--expect-no-changes")
+
+
+def test_a_scale_in_that_was_killed_is_finished(sandbox: Sandbox, kube: Kube) -> None:
+    stop_a_scale_in(sandbox, kube, word=1, back_to=3)
+
+
+def test_a_scale_in_outlives_a_primary_that_is_lost_as_it_gives_its_slots_away(sandbox: Sandbox, kube: Kube) -> None:
+    """By keys, which are under way for some seconds."""
+    older = {"version": "8.1"}
+    stack = sandbox.stack(config=small(shards=4, **older))
+    stack.up()
+    client = sandbox.client(stack)
+    written = client.write(INSTANCE, 3000)
+    client.fill(INSTANCE, 60_000, 300)
+    victim = probe.primary_of(probe.ask(kube, sandbox.namespace, INSTANCE), 3).pod
+    stack.configure({INSTANCE: small(**older)})
+    with client.writing(INSTANCE) as record:
+        scaling = stack.start("up", "--yes", "--skip-preview")
+        scaling.until(lambda mark: mark.startswith("say Topology") and "slots moved" in mark)
+        kube.delete("pods", sandbox.namespace, victim, grace_s=0)
+        stack.finish(scaling, expect=None, timeout_s=SCALED_S)
+        stack.up(timeout_s=SCALED_S)
+    assert probe.spread(probe.assert_ready(kube, sandbox.namespace, INSTANCE)) == [5461, 5461, 5462]
+    assert gone(kube, sandbox.namespace, 3)
+    assert client.lost(INSTANCE, written) == []
+    # What it had acknowledged and not sent to its replica yet is gone with it.
+    assert len(client.lost(INSTANCE, record.acknowledged)) <= IN_FLIGHT
+    stack.run("preview", "--expect-no-changes")
+
+
+def test_a_scale_in_that_is_killed_while_it_deletes_is_finished(sandbox: Sandbox, kube: Kube) -> None:
+    """Both ways of dying, one after the other: the shard has left, and parts of it are gone."""
+    stack = sandbox.stack(config=small(shards=5, replicas=0))
+    stack.up()
+    client = sandbox.client(stack)
+    written = client.write(INSTANCE, 1500)
+    stack.configure({INSTANCE: small(replicas=0)})
+    assert killed(stack, "provider", r"start delete ShardGuard", 1)
+    assert killed(stack, "pulumi", r"end delete StatefulSet", 1)
+    stack.up()
+    assert probe.spread(probe.assert_ready(kube, sandbox.namespace, INSTANCE, replicas=0)) == [5461, 5461, 5462]
+    assert gone(kube, sandbox.namespace, 3)
+    assert gone(kube, sandbox.namespace, 4)
+    assert client.lost(INSTANCE, written) == []
+    stack.run("preview", "--expect-no-changes")
+
+
+def test_meets_another_declared_layout(shared: Callable[..., Formed], kube: Kube) -> None:
+    formed = shared()
+    stack, client = formed.stack, formed.client
+    written = client.write(INSTANCE, 1500)
+    slots = {0: "0-99", 1: "100-10921", 2: "10922-16383"}
+    by_keys = {"maxParallel": 1, "method": "keys", "pipeline": 100}
+    stack.configure({INSTANCE: small(slots=slots, migration=by_keys)})
+    assert "move 5361 slots" in stack.run("preview", "--diff").output
+    assert "key by key" in stack.up(timeout_s=SCALED_S).output
+    found = probe.layout(probe.assert_ready(kube, formed.namespace, INSTANCE))
+    assert {shard: (min(some), max(some)) for shard, some in found.items()} == {
+        0: (0, 99),
+        1: (100, 10921),
+        2: (10922, 16383),
+    }
+    assert client.lost(INSTANCE, written) == []
+    stack.configure({INSTANCE: small()})
+    stack.up()
+    assert probe.spread(probe.assert_ready(kube, formed.namespace, INSTANCE)) == [5461, 5461, 5462]
+    assert client.lost(INSTANCE, written) == []

@@ -1,0 +1,220 @@
+"""Shards come and go by `pulumi up`, under a client that writes: the preview says what moves, and nothing is lost."""
+
+import re
+from collections.abc import Callable
+
+import pytest
+from valkey.crc import key_slot
+
+from tests.dataplane.background import Background
+from tests.e2e.conftest import Formed
+from tests.e2e.harness import probe
+from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.program import Stack
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
+
+pytestmark = pytest.mark.timeout(900)
+#: How long no write may succeed while slots move: some 0.1 s (`bench/`), where nobody else works beside.
+GAP_MS = 10_000
+#: Those that grow share a cluster.
+OUT = pytest.mark.xdist_group("scale_out")
+
+
+def shards(stack: Stack, number: int, **more: object) -> None:
+    stack.configure({INSTANCE: small(shards=number, **more)})
+
+
+def moved(before: dict[int, frozenset[int]], after: dict[int, frozenset[int]]) -> int:
+    """How many slots have another shard."""
+    return sum(len(slots - after.get(shard, frozenset())) for shard, slots in before.items())
+
+
+def gone(kube: Kube, namespace: str, shard: int) -> bool:
+    """Whether the shard is gone from Kubernetes, or goes: its Pods may still be stopping when `up` returns."""
+    workload = kube.get("statefulsets", namespace, f"{INSTANCE}-s{shard}")
+    return workload is None or bool(workload["metadata"].get("deletionTimestamp"))
+
+
+def test_scales_out_and_in_under_a_writer(sandbox: Sandbox, kube: Kube) -> None:
+    scale_out_and_in(sandbox, kube, version="9.1")
+
+
+def scale_out_and_in(sandbox: Sandbox, kube: Kube, version: str) -> None:
+    """From three shards to four and back, with all that is to be said and kept on the way."""
+    stack = sandbox.stack(config=small(version=version))
+    stack.up()
+    namespace, client = sandbox.namespace, sandbox.client(stack)
+    written = client.write(INSTANCE, 3000)
+    before = probe.layout(probe.assert_ready(kube, namespace, INSTANCE))
+
+    shards(stack, 4, version=version)
+    seen = stack.run("preview", "--diff").output
+    assert re.search(r's0\s*: "0-5460" => "0-4095"', seen), seen
+    moving = frozenset(range(4096, 5461)) | frozenset(range(9557, 10922)) | frozenset(range(15018, 16384))
+    keys = sum(key_slot(f"k{number}".encode()) in moving for number in written)
+    told = "move 4096 slots: s0 5461 => 4096, s1 5461 => 4096, s2 5462 => 4096, s3 0 => 4096"
+    assert f"to do: {told}; they hold {keys:,} keys, less than 1 MB" in seen
+    with client.writing(INSTANCE) as record:
+        marks = stack.up().log.marks
+        assert any(re.match(r"say Topology .* 4096 of 4096 slots moved", mark.text) for mark in marks), marks
+        more = probe.layout(probe.assert_ready(kube, namespace, INSTANCE, shards=4))
+        assert moved(before, more) == 4096, "the fewest"
+        stack.run("preview", "--expect-no-changes")
+
+        shards(stack, 3, version=version)
+        seen = stack.run("preview", "--diff").output
+        assert re.search(r"to do: move 4096 slots: .*, s3 4096 => 0; they hold [\d,]+ keys, ", seen), seen
+        stack.up()
+    after = probe.layout(probe.assert_ready(kube, namespace, INSTANCE))
+    assert moved(more, after) == 4096
+    assert sorted(map(len, after.values())) == [5461, 5461, 5462]
+    assert gone(kube, namespace, 3)
+    # valkey-py fails over an ASK to a node that it has never heard of; since 9.0 there is none.
+    assert set(record.errors or {}) <= ({"AttributeError"} if version == "8.1" else set())
+    assert client.lost(INSTANCE, written) == []
+    assert client.lost(INSTANCE, record.acknowledged) == []
+    assert record.gap_ms < GAP_MS, record
+    stack.run("preview", "--expect-no-changes")
+
+
+@OUT
+#: A word of the topology's, in the order of an `up` that scales; the last ones come while slots move.
+@pytest.mark.parametrize(("word", "refresh", "busy_ms"), [(2, "true", 0), (6, "false", 6000)])
+def test_a_scale_out_that_was_killed_and_reverted_loses_nothing(
+    shared: Callable[..., Formed], kube: Kube, word: int, refresh: str, busy_ms: int
+) -> None:
+    """The inputs are equal again, and yet shards with slots are there: `diff` looks at Valkey, and guards refuse.
+
+    Once the Pods of those shards are stopped, only the others can tell a guard that they own nothing. One of them is
+    busy just then, for `busy_ms`.
+    """
+    formed = shared()
+    stack, client = formed.stack, formed.client
+    written = client.write(INSTANCE, 1500)
+    nodes = probe.assert_ready(kube, formed.namespace, INSTANCE)
+    before, busy = probe.layout(nodes), probe.primary_of(nodes, 1).pod
+    shards(stack, 5)
+    with client.writing(INSTANCE) as record:
+        _killed_at(stack, word)
+        shards(stack, 3)
+        running = stack.start("up", "--yes", "--skip-preview", f"--refresh={refresh}")
+        if busy_ms:
+            running.until(lambda mark: f"{INSTANCE}-s4: asks for no Pod any more" in mark)
+            probe.command(kube, formed.namespace, busy, f"CLIENT PAUSE {busy_ms} ALL")
+        stack.finish(running)
+    if busy_ms:  # a guard that came before the pause hasn't waited for its end
+        eventually(f"{busy} answers", lambda: _answers(kube, formed.namespace, busy) or None, timeout_s=30)
+    assert probe.layout(probe.assert_ready(kube, formed.namespace, INSTANCE)) == before
+    assert gone(kube, formed.namespace, 3)
+    assert gone(kube, formed.namespace, 4)
+    assert client.lost(INSTANCE, written) == []
+    assert client.lost(INSTANCE, record.acknowledged) == []
+
+
+def test_a_scale_in_that_was_killed_and_reverted_fills_its_shards_again(sandbox: Sandbox, kube: Kube) -> None:
+    stop_a_scale_in(sandbox, kube, word=4, back_to=4)
+
+
+def stop_a_scale_in(sandbox: Sandbox, kube: Kube, word: int, back_to: int) -> None:
+    """From four shards to three, killed at the topology's `word`, and then another `up` to `back_to` shards."""
+    stack = sandbox.stack(config=small(shards=4))
+    stack.up()
+    client = sandbox.client(stack)
+    written = client.write(INSTANCE, 1500)
+    shards(stack, 3)
+    _killed_at(stack, word)
+    shards(stack, back_to)
+    stack.up()
+    nodes = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=back_to)
+    assert max(map(len, probe.layout(nodes).values())) - min(map(len, probe.layout(nodes).values())) <= 1
+    assert gone(kube, sandbox.namespace, 3) is (back_to == 3)
+    assert client.lost(INSTANCE, written) == []
+
+
+@OUT
+def test_a_primary_that_is_killed_while_it_gives_slots_away_delays_and_loses_nothing(
+    shared: Callable[..., Formed], kube: Kube
+) -> None:
+    formed = shared()
+    stack, client = formed.stack, formed.client
+    written = client.write(INSTANCE, 3000)
+    victim = probe.primary_of(probe.ask(kube, formed.namespace, INSTANCE), 1).pod
+    shards(stack, 4)
+    running = stack.start("up", "--yes", "--skip-preview")
+    running.until(_said(4))
+    kube.delete("pods", formed.namespace, victim, grace_s=0)
+    stack.finish(running)
+    # On a slow machine the last slot may have moved before the Pod went, and then nobody waited for it.
+    probe.eventually_ready(kube, formed.namespace, INSTANCE, shards=4, timeout_s=60)
+    assert client.lost(INSTANCE, written) == []
+    shards(stack, 3)
+    stack.up()
+    assert client.lost(INSTANCE, written) == []
+
+
+@OUT
+def test_a_shard_whose_slots_could_not_be_taken_back_is_kept(shared: Callable[..., Formed], kube: Kube) -> None:
+    """Told to go on after errors, Pulumi deletes what isn't declared any more though the topology has failed."""
+    formed = shared()
+    stack, client = formed.stack, formed.client
+    written = client.write(INSTANCE, 1500)
+    shards(stack, 4)
+    # Once they are told to, servers move slots by themselves, whoever is killed.
+    _killed_when(stack, lambda mark: re.search(r"^say Topology.* move .*slots?.* to s3-", mark) is not None)
+    shards(stack, 3)
+    with Holding(kube, formed.namespace):
+        refused = stack.up("--continue-on-error", expect=-1).output
+    assert f"is being worked on by {Holding.NAME}" in refused
+    assert "shard s3 still holds data: " in refused
+    assert not gone(kube, formed.namespace, 3)
+    stack.up()
+    probe.assert_ready(kube, formed.namespace, INSTANCE)
+    assert gone(kube, formed.namespace, 3)
+    assert client.lost(INSTANCE, written) == []
+
+
+class Holding(Background):
+    """Somebody who holds the instance's Lease, and renews it."""
+
+    NAME = "somebody@elsewhere"
+
+    def __init__(self, kube: Kube, namespace: str) -> None:
+        super().__init__()
+        self._kube, self._namespace = kube, namespace
+
+    def _run(self) -> None:
+        renewed = 0
+        while not self._ending.is_set():
+            renewed += 1
+            self._hold({"holderIdentity": self.NAME, "leaseDurationSeconds": 30, "leaseTransitions": renewed})
+            self._ending.wait(1.0)
+        self._hold({"holderIdentity": ""})
+
+    def _hold(self, spec: dict[str, object]) -> None:
+        self._kube.patch("leases", self._namespace, INSTANCE, {"spec": spec})
+
+
+def _answers(kube: Kube, namespace: str, pod: str) -> bool:
+    return any(node.pod == pod for node in probe.ask_those_that_answer(kube, namespace, INSTANCE).values())
+
+
+def _killed_at(stack: Stack, word: int) -> None:
+    _killed_when(stack, _said(word))
+
+
+def _killed_when(stack: Stack, wanted: Callable[[str], bool]) -> None:
+    running = stack.start("up", "--yes", "--skip-preview")
+    running.until(wanted)
+    running.kill()
+    stack.cancel()
+
+
+def _said(word: int) -> Callable[[str], bool]:
+    seen = 0
+
+    def wanted(mark: str) -> bool:
+        nonlocal seen
+        seen += mark.startswith("say Topology")
+        return seen >= word
+
+    return wanted

@@ -1,0 +1,1 @@
+"""Volumes, pausing and `pulumi destroy`."""

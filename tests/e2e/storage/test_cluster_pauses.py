@@ -1,0 +1,80 @@
+"""Pauses that are interrupted, and those of instances that were made paused."""
+
+import re
+
+import pytest
+
+from tests.e2e.harness import probe
+from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.program import Stack
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
+from tests.e2e.storage.test_pause import PAUSE_S, VOLUMES, assert_paused, ids, roles
+
+pytestmark = pytest.mark.timeout(900)
+
+
+def test_killed_on_the_way_down_and_on_the_way_up_it_is_finished(sandbox: Sandbox, kube: Kube) -> None:
+    # Servers of this line hand over by their agents.
+    config = tiny(version="8.1", shards=2, **VOLUMES)
+    stack = sandbox.stack(config=config)
+    stack.up()
+    namespace, client = sandbox.namespace, sandbox.client(stack)
+    first = probe.assert_ready(kube, namespace, INSTANCE, shards=2)
+    written = client.write(INSTANCE, 600)
+
+    stack.configure({INSTANCE: {**config, "paused": True}})
+    _killed(stack, r"end update StatefulSet")
+    # Taken back half way, all of it serves again; so it may be paused once more.
+    stack.configure({INSTANCE: config})
+    stack.up(timeout_s=PAUSE_S)
+    nodes = probe.assert_ready(kube, namespace, INSTANCE, shards=2)
+    assert ids(nodes) == ids(first)
+    assert client.lost(INSTANCE, written) == []
+    written += client.write(INSTANCE, 600, first=600)
+
+    stack.configure({INSTANCE: {**config, "paused": True}})
+    _killed(stack, r"end update Prepare")
+    stack.up(timeout_s=PAUSE_S)
+    assert_paused(stack, kube)
+
+    stack.configure({INSTANCE: config})
+    _killed(stack, r"start update Topology")
+    stack.up(timeout_s=PAUSE_S)
+    after = probe.assert_ready(kube, namespace, INSTANCE, shards=2)
+    assert (ids(after), roles(after)) == (ids(nodes), roles(nodes))
+    assert client.lost(INSTANCE, written) == []
+
+
+def test_made_paused_then_formed_paused_and_destroyed(sandbox: Sandbox, kube: Kube) -> None:
+    config = tiny(replicas=0, persistence={"size": "64Mi", "reclaimPolicy": "Delete"})
+    stack = sandbox.stack(config={**config, "paused": True})
+    stack.up()
+    assert_paused(stack, kube)
+    stack.configure({INSTANCE: config})
+    stack.up()
+    probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1, replicas=0)
+    stack.configure({INSTANCE: {**config, "paused": True}})
+    stack.up(timeout_s=PAUSE_S)
+    assert_paused(stack, kube)
+
+    # A person's Pod that isn't declared is seen, and stopped as carefully.
+    kube.patch("statefulsets", sandbox.namespace, f"{INSTANCE}-s0", {"spec": {"replicas": 1}})
+    eventually("it serves", lambda: _answers(kube, sandbox.namespace), timeout_s=60, pause_s=1)
+    seen = stack.up(timeout_s=PAUSE_S)
+    assert "stop the Pod; the data stays on its volume" in seen.output
+    assert_paused(stack, kube)
+    stack.destroy()
+    assert stack.resources() == []
+    eventually("the namespace is gone", lambda: kube.namespace(sandbox.namespace) is None, timeout_s=60)
+
+
+def _answers(kube: Kube, namespace: str) -> bool:
+    return bool(probe.ask_those_that_answer(kube, namespace, INSTANCE))
+
+
+def _killed(stack: Stack, pattern: str) -> None:
+    """An `up` that ends by SIGKILL at a moment; the next command may come at once."""
+    running = stack.start("up", "--yes", "--skip-preview")
+    running.until(lambda mark: bool(re.match(pattern, mark)), timeout_s=PAUSE_S)
+    running.kill()
+    stack.cancel()

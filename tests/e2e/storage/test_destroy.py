@@ -1,0 +1,158 @@
+"""`destroy` ends in any state of the cluster, and leaves nothing but what the retention rules keep."""
+
+from collections.abc import Callable
+
+import pytest
+
+from tests.e2e.harness.kube import GROUPS, Kube, eventually
+from tests.e2e.harness.program import Stack
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
+
+BOUND_S = 60.0
+
+
+def _half_made(stack: Stack, kube: Kube) -> None:
+    running = stack.start("up", "--yes", "--skip-preview")
+    running.until(lambda mark: mark.startswith("end create StatefulSet"))
+    running.kill()
+    stack.cancel()
+
+
+def _killed_in_topology(stack: Stack, kube: Kube) -> None:
+    running = stack.start("up", "--yes", "--skip-preview")
+    running.until(lambda mark: mark.startswith("say Topology"))
+    running.kill()
+    stack.cancel()
+
+
+def _taken_apart(stack: Stack, kube: Kube) -> None:
+    """By hand: without its StatefulSet, its Secret and all of its Pods."""
+    stack.up()
+    kube.delete("statefulsets", stack.namespace, f"{INSTANCE}-s0", orphan=True)
+    kube.delete("secrets", stack.namespace, f"{INSTANCE}-auth")
+    for pod in kube.items("pods", stack.namespace):
+        kube.delete("pods", stack.namespace, pod["metadata"]["name"], grace_s=0)
+
+
+def _orphaned(stack: Stack, kube: Kube) -> None:
+    """Its Pods run on without their StatefulSet."""
+    stack.up()
+    kube.delete("statefulsets", stack.namespace, f"{INSTANCE}-s0", orphan=True)
+    eventually("it goes", lambda: not kube.get("statefulsets", stack.namespace, f"{INSTANCE}-s0"), timeout_s=30)
+
+
+def _unschedulable(stack: Stack, kube: Kube) -> None:
+    stack.configure({INSTANCE: tiny(resources={"requests": {"cpu": "64"}}, timeoutSeconds=10)})
+    stack.up(expect=-1)
+
+
+def _namespace_gone(stack: Stack, kube: Kube) -> None:
+    stack.up()
+    kube.delete_namespace(stack.namespace)
+    eventually("the namespace goes", lambda: kube.namespace(stack.namespace) is None, timeout_s=60)
+
+
+STATES: dict[str, Callable[[Stack, Kube], None]] = {
+    "half made": _half_made,
+    "killed in its topology": _killed_in_topology,
+    "taken apart": _taken_apart,
+    "unschedulable": _unschedulable,
+    "namespace deleted": _namespace_gone,
+    "orphaned": _orphaned,
+}
+
+
+@pytest.mark.parametrize("state", STATES)
+def test_destroy_leaves_nothing(sandbox: Sandbox, kube: Kube, state: str) -> None:
+    stack = sandbox.stack(config=tiny())
+    STATES[state](stack, kube)
+    gone = stack.destroy()
+    assert gone.seconds < BOUND_S
+    assert "Traceback" not in gone.output
+    assert stack.resources() == []
+    eventually("the namespace goes", lambda: kube.namespace(sandbox.namespace) is None, timeout_s=60)
+
+
+def test_destroy_of_three_shards(sandbox: Sandbox, kube: Kube) -> None:
+    # The guards let their shards go although each still owns slots: the whole instance goes.
+    stack = sandbox.stack(config=small())
+    stack.up()
+    gone = stack.destroy()
+    assert gone.seconds < BOUND_S
+    assert stack.resources() == []
+    eventually("the namespace goes", lambda: kube.namespace(sandbox.namespace) is None, timeout_s=60)
+
+
+def test_a_namespace_of_others_stays(sandbox: Sandbox, kube: Kube) -> None:
+    kube.create_namespace(sandbox.namespace)
+    kube.create("configmaps", sandbox.namespace, {"metadata": {"name": "theirs"}})
+    stack = sandbox.stack(config=tiny())
+    stack.up()
+    stack.destroy()
+    assert kube.namespace(sandbox.namespace) is not None
+    eventually("all but theirs goes", lambda: _left(kube, sandbox.namespace) == {"configmaps/theirs"}, timeout_s=60)
+
+
+def test_ours_with_something_of_others_in_it_stays(sandbox: Sandbox, kube: Kube) -> None:
+    stack = sandbox.stack(config=tiny())
+    stack.up()
+    kube.create("configmaps", sandbox.namespace, {"metadata": {"name": "theirs"}})
+    stack.destroy()
+    namespace = kube.namespace(sandbox.namespace)
+    assert namespace is not None
+    assert namespace["status"]["phase"] == "Active"
+    eventually("all but theirs goes", lambda: _left(kube, sandbox.namespace) == {"configmaps/theirs"}, timeout_s=60)
+
+
+@pytest.mark.parametrize("policy", ["Retain", "Delete"])
+def test_retention(sandbox: Sandbox, kube: Kube, policy: str) -> None:
+    stack = sandbox.stack(config=tiny(persistence={"size": "64Mi", "reclaimPolicy": policy}))
+    stack.up()
+    claims = {claim["metadata"]["name"] for claim in kube.items("persistentvolumeclaims", sandbox.namespace)}
+    assert claims == {f"data-{INSTANCE}-s0-{ordinal}" for ordinal in range(2)}
+    stack.destroy()
+    assert stack.resources() == []
+    if policy == "Delete":
+        eventually("the namespace goes", lambda: kube.namespace(sandbox.namespace) is None, timeout_s=60)
+        return
+    eventually("the Pods go", lambda: not kube.items("pods", sandbox.namespace), timeout_s=60)
+    namespace = kube.namespace(sandbox.namespace)
+    assert namespace is not None
+    assert namespace["status"]["phase"] == "Active"
+    kept = kube.items("persistentvolumeclaims", sandbox.namespace)
+    assert {claim["metadata"]["name"] for claim in kept} == claims
+    assert all("deletionTimestamp" not in claim["metadata"] for claim in kept)
+    # The disks hold what only this password opens.
+    may_stay = {f"persistentvolumeclaims/{name}" for name in claims} | {f"secrets/{INSTANCE}-auth"}
+    eventually("all but these goes", lambda: _left(kube, sandbox.namespace) <= may_stay, timeout_s=60)
+
+
+def _left(kube: Kube, namespace: str) -> set[str]:
+    """What is in a namespace beside what Kubernetes puts into each, and Events."""
+    usual = {"configmaps/kube-root-ca.crt", "serviceaccounts/default"}
+    kinds = [kind for kind in GROUPS if kind not in ("events", "endpoints", "endpointslices", "controllerrevisions")]
+    return {f"{kind}/{item['metadata']['name']}" for kind in kinds for item in kube.items(kind, namespace)} - usual
+
+
+def test_what_is_replaced_by_itself_leaves_the_instance_as_it_is(sandbox: Sandbox, kube: Kube) -> None:
+    """`pulumi up --replace` of all of our own resources; and a `destroy` that runs the program still destroys."""
+    stack = sandbox.stack(config=tiny(replicas=0))
+    stack.up()
+    client = sandbox.client(stack)
+    written = client.write(INSTANCE, 100)
+    objects = {kind: kube.items(kind, sandbox.namespace) for kind in ("statefulsets", "secrets", "pods")}
+    ours = [one["urn"] for one in stack.resources() if "dynamic/valkey:" in one["type"]]
+    replaced = stack.up(*(f"--replace={urn}" for urn in ours))
+    assert list(replaced.changes().values()) == ["delete-replaced"] * len(ours)
+    stack.up("--expect-no-changes")
+    for kind, known in objects.items():
+        now = {one["metadata"]["uid"] for one in kube.items(kind, sandbox.namespace)}
+        assert {one["metadata"]["uid"] for one in known} <= now, kind
+    # Of Kubernetes' objects, which have fixed names, Pulumi would delete what it has just written.
+    services = [one["urn"] for one in stack.resources() if one["type"] == "kubernetes:core/v1:Service"]
+    stack.up(*(f"--replace={urn}" for urn in services))
+    assert len(kube.items("services", sandbox.namespace)) == len(services) > 1
+    assert client.lost(INSTANCE, written) == []
+    client.remove()
+    stack.destroy("--run-program")
+    eventually("the namespace goes", lambda: kube.namespace(sandbox.namespace) is None, timeout_s=60)
