@@ -1,6 +1,9 @@
 """Fixtures of the end-to-end tests: a sandbox for each, and one formed cluster for those that only look at it."""
 
 import re
+import shutil
+import subprocess
+import sys
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -13,6 +16,7 @@ from tests.e2e.harness import inside
 from tests.e2e.harness.both import Both, make_both
 from tests.e2e.harness.client import Client
 from tests.e2e.harness.dataset import BOTH, Dataset
+from tests.e2e.harness.environment import CHECKOUT
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.probe import Node, ask, ask_those_that_answer, assert_ready, command, faults
 from tests.e2e.harness.program import Result, Stack
@@ -167,6 +171,21 @@ def form(sandbox: Sandbox) -> Callable[..., Stack]:
         return stack
 
     return make
+
+
+@pytest.fixture(scope="session")
+def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Build the package, install it with pip into a folder of its own, and return that folder."""
+    source, target = tmp_path_factory.mktemp("source"), tmp_path_factory.mktemp("site")
+    for name in ("components", "valkeyctl"):
+        shutil.copytree(CHECKOUT / name, source / name, ignore=shutil.ignore_patterns("__pycache__"))
+    for name in ("pyproject.toml", "README.md"):
+        shutil.copy(CHECKOUT / name, source)
+    offline = ["--no-index", "--no-deps", "--no-build-isolation"]
+    command = [sys.executable, "-m", "pip", "install", "--quiet", *offline, "--target", target, source]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=300)
+    assert done.returncode == 0, done.stderr
+    return target
 
 
 @pytest.fixture

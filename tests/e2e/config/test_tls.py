@@ -1,37 +1,13 @@
 """TLS on every connection: clients that verify names, replicas, slots that move; and certificates that are renewed."""
 
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from tests.e2e.harness import dataset, direct, probe
-from tests.e2e.harness.certified import SECRET, Certified
+from tests.e2e.harness import dataset, probe
+from tests.e2e.harness.certified import SECRET, Certified, await_renewed, served_certificates
 from tests.e2e.harness.client import sentinels, service
-from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
-
-#: The kubelet brings a changed Secret to a Pod within its own minute or so, and Sentinels start anew in turns.
-RENEWED_S = 240
-
-
-def shown(kube: Kube, namespace: str) -> dict[str, str]:
-    """Pod → the certificate that its server, or its Sentinel, shows; without those that are just starting."""
-    found: dict[str, str] = {}
-    for name, door in (("valkey", direct.SERVER), ("valkey-sentinel", direct.SENTINEL)):
-        for pod in kube.items("pods", namespace, f"app.kubernetes.io/name={name}"):
-            with suppress(direct.UnreachableError):
-                found[pod["metadata"]["name"]] = direct.certificate(pod, door)
-    return found
-
-
-def await_renewed(kube: Kube, namespace: str, before: dict[str, str]) -> None:
-    """Returns once all of these Pods show another certificate."""
-
-    def renewed() -> bool:
-        now = shown(kube, namespace)
-        return before.keys() <= now.keys() and not set(before.values()) & set(now.values())
-
-    eventually("all show the renewed certificate", renewed, timeout_s=RENEWED_S, pause_s=2)
 
 
 def test_a_cluster_speaks_nothing_else_and_takes_renewed_certificates(
@@ -45,7 +21,7 @@ def test_a_cluster_speaks_nothing_else_and_takes_renewed_certificates(
     probe.assert_ready(kube, namespace, INSTANCE)
     client = sandbox.client(stack, tls=SECRET)
     written = client.write(INSTANCE, 1000)
-    before = shown(kube, namespace)
+    before = served_certificates(kube, namespace)
     assert len(before) == 6
     with client.writing(INSTANCE) as record:
         certified.renew()
@@ -78,7 +54,7 @@ def test_sentinels_speak_it_too_and_start_anew_with_a_renewed_certificate(
     client = dataset.client_of(sandbox, stack, tls=SECRET)
     asking = sentinels(f"{INSTANCE}-sentinel", f"{namespace}.{INSTANCE}")
     written = client.write(asking, 1000)
-    before = shown(kube, namespace)
+    before = served_certificates(kube, namespace)
     assert len(before) == 6
     certified.renew()
     with client.writing(service(f"{INSTANCE}-rw")) as record:

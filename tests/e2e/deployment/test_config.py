@@ -2,34 +2,13 @@
 
 import base64
 from pathlib import Path
-from typing import Any
 
 import yaml
 
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.leaks import leaks
-from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
-
-#: By the name of an instance with a mistake: its config, and what must be told of it.
-MISTAKES: dict[str, tuple[dict[str, Any], list[str]]] = {
-    "unknown-key": (small(shard=3), ["shard", "shards"]),
-    "wrong-type": (small(shards="many"), ["shards", "many"]),
-    "impossible-value": (small(shards=2), ["shards", "allowFewShards"]),
-    "owned-setting": (small(config={"cluster-enabled": "no"}), ["config", "cluster-enabled"]),
-    "gap": (small(slots={0: "0-5460", 1: "5461-10000", 2: "10923-16383"}), ["slots", "10001"]),
-}
-
-
-def test_all_mistakes_are_told_at_once_with_their_paths(sandbox: Sandbox, kube: Kube) -> None:
-    stack = sandbox.stack()
-    stack.configure({name: config for name, (config, _) in MISTAKES.items()})
-    refused = stack.run("preview", expect=-1)
-    for name, (_, (key, word)) in MISTAKES.items():
-        told = [line for line in refused.output.splitlines() if f"{name}.{key}" in line]
-        assert any(word in line for line in told), (name, refused.output)
-    assert "Traceback" not in refused.output
-    assert kube.namespace(sandbox.namespace) is None
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
 
 
 def test_unreachable_api_server_is_told_and_drops_nothing(sandbox: Sandbox, tmp_path: Path) -> None:
@@ -49,13 +28,6 @@ def test_unreachable_api_server_is_told_and_drops_nothing(sandbox: Sandbox, tmp_
         assert [(item["urn"], item.get("id")) for item in stack.resources()] == before
     # Once it answers again, nothing has changed.
     stack.up("--expect-no-changes")
-
-
-def test_wrong_context_is_named(sandbox: Sandbox) -> None:
-    stack = sandbox.stack(kubernetes={"context": "no-such-context", "namespace": sandbox.namespace})
-    refused = stack.run("preview", expect=-1)
-    assert "no-such-context" in refused.output
-    assert "Traceback" not in refused.output
 
 
 def test_contents_of_a_kubeconfig_are_used_and_kept_secret(sandbox: Sandbox, kube: Kube) -> None:

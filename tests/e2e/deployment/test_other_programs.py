@@ -1,16 +1,12 @@
 """The component in another program: installed as a package, in a project of its own, with the caller's provider."""
 
 import json
-import shutil
-import subprocess
 from pathlib import Path
 from typing import Any
 
-import pytest
 import yaml
 
 from tests.e2e.harness import dataset_probe, inside, probe
-from tests.e2e.harness.environment import CHECKOUT
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import Sandbox
@@ -66,21 +62,6 @@ CHANGES: dict[str, Any] = {
     "config": {"maxmemory-policy": "allkeys-lru"},
     "timeout_s": 900,
 }
-
-
-@pytest.fixture(scope="session")
-def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The product, built and installed as any package into a folder of its own."""
-    source, target = tmp_path_factory.mktemp("source") / "checkout", tmp_path_factory.mktemp("site")
-    for name in ("components", "valkeyctl"):
-        shutil.copytree(CHECKOUT / name, source / name, ignore=shutil.ignore_patterns("__pycache__"))
-    for name in ("pyproject.toml", "README.md"):
-        shutil.copy(CHECKOUT / name, source)
-    uv = CHECKOUT / ".venv" / "bin" / "uv"
-    command = [uv, "pip", "install", "--quiet", "--no-deps", "--target", target, source]
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
-    assert done.returncode == 0, done.stderr
-    return target
 
 
 def _configure(stack: Stack, **changes: Any) -> None:

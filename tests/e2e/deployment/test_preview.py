@@ -66,24 +66,3 @@ def test_changing_settings_replaces_nothing(formed: Formed, kube: Kube, change: 
         forbidden = {name: op for name, op in forbidden.items() if not name.startswith("Password ")}
     assert forbidden == {}
     assert seen.changes() != {}
-
-
-def test_an_older_version_is_refused_at_preview(formed: Formed) -> None:
-    formed.stack.configure({INSTANCE: small(version="8.1")})
-    try:
-        refused = formed.stack.run("preview", expect=-1)
-    finally:
-        formed.stack.configure({INSTANCE: small()})
-    assert "Valkey 8.1.8 is declared where servers run 9.1" in refused.output
-    assert "Traceback" not in refused.output
-
-
-def test_one_dataset_in_the_place_of_a_cluster_is_refused_with_the_way_to_it(formed: Formed) -> None:
-    formed.stack.configure({INSTANCE: {"architecture": "replica"}})
-    try:
-        refused = formed.stack.run("preview", expect=-1)
-    finally:
-        formed.stack.configure({INSTANCE: small()})
-    assert f"{INSTANCE} is a cluster instance, and replica is declared" in refused.output
-    assert "copy the data" in refused.output
-    assert "Traceback" not in refused.output

@@ -78,6 +78,19 @@ class Client:
         tls: str | None = None,
     ) -> None:
         self._kube, self._namespace, self._name = kube, namespace, name
+        self._manifest = _pod(name, secret, key)
+        if watchers:
+            _mount(self._manifest, "sentinel", watchers)
+        if tls:
+            _mount(self._manifest, "tls", tls)
+        if node:
+            self._manifest["spec"]["nodeName"] = node
+        self.start()
+
+    def start(self) -> None:
+        """Create the Pod and its ConfigMap, and wait until the Pod runs. Call it again only after `remove`."""
+        kube, namespace, name = self._kube, self._namespace, self._name
+        eventually("the previous client Pod is gone", lambda: not kube.get("pods", namespace, name), timeout_s=60)
         kube.create(
             "configmaps",
             namespace,
@@ -87,14 +100,7 @@ class Client:
                 "data": {"client.py": Path(__file__).with_name("client_script.py").read_text()},
             },
         )
-        pod = _pod(name, secret, key)
-        if watchers:
-            _mount(pod, "sentinel", watchers)
-        if tls:
-            _mount(pod, "tls", tls)
-        if node:
-            pod["spec"]["nodeName"] = node
-        kube.create("pods", namespace, pod)
+        kube.create("pods", namespace, self._manifest)
 
         def running() -> bool:
             pod = kube.get("pods", namespace, name) or {}

@@ -9,9 +9,10 @@ python client.py fill HOST COUNT SIZE      writes f<n> = SIZE random bytes, many
 python client.py verify HOST               reads numbers from stdin; prints those whose value is not as written
 python client.py count HOST                prints the number of keys on all primaries
 python client.py connect HOST PORT         prints whether a connection opens within two seconds
-python client.py record HOST FIRST EVERY_MS STOP WAIT
+python client.py record HOST FIRST EVERY_MS STOP WAIT RECOVERY_S
     writes k<n> = v<n>, one at a time, until the file STOP exists; a write that fails is tried again until it succeeds.
     WAIT: after each write WAIT that many replicas, for 1 s at most; only what they confirmed counts as acknowledged.
+    RECOVERY_S: unless 0, keep trying for that many seconds after STOP, until one more write succeeds ("recovered").
     Prints "started" on standard error with the first acknowledged write, and at the end
     {"first", "acknowledged", "unconfirmed", "gap_ms", "waited_ms", "gap_at_s", "errors"}: numbers from `first` on.
 python client.py rivals HOST,HOST,… FIRST EVERY_MS STOP
@@ -23,12 +24,14 @@ python client.py rivals HOST,HOST,… FIRST EVERY_MS STOP
 import importlib
 import json
 import os
+import signal
 import socket
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -38,6 +41,9 @@ PASSWORD = Path("/password") / os.environ.get("PASSWORD_KEY", "password")
 SENTINELS_PASSWORD = Path("/sentinel/password")
 AUTHORITY = Path("/tls/ca.crt")
 PATIENCE_S = 5
+#: How long a write may still take after the writer was asked to stop.
+LAST_WRITE_S = 2
+VERIFY_BATCH = 1000
 #: So long the thread sleeps that notices when this process isn't run.
 NAP_S = 0.005
 
@@ -113,7 +119,13 @@ def _fill(node: Any, keys: list[str], size: int) -> None:
 
 def verify(host: str, numbers: list[int]) -> list[int]:
     client = client_of(host)
-    return [number for number in numbers if client.get(f"k{number}") != f"v{number}"]
+    lost: list[int] = []
+    for at in range(0, len(numbers), VERIFY_BATCH):
+        batch, pipeline = numbers[at : at + VERIFY_BATCH], client.pipeline(transaction=False)
+        for number in batch:
+            pipeline.get(f"k{number}")
+        lost += [number for number, value in zip(batch, pipeline.execute(), strict=True) if value != f"v{number}"]
+    return lost
 
 
 def count(host: str) -> int:
@@ -150,37 +162,66 @@ class Pauses:
             last = now
 
 
-def record(host: str, first: int, every_ms: float, stop: str, wait: int) -> dict[str, Any]:
+class Interrupted(BaseException):
+    """Ends a write that the client library is still retrying. It is no Exception, which the library would catch."""
+
+
+@contextmanager
+def interrupted_after(stop: str, seconds: float) -> Generator[None]:
+    """Leave the block at most `seconds` after the file `stop` appears.
+
+    When no server is left, the cluster client retries every address that it knows, which takes minutes.
+    """
+
+    def interrupt(*_: object) -> None:
+        raise Interrupted
+
+    def watch(thread: int) -> None:
+        while not Path(stop).exists():
+            time.sleep(0.2)
+        time.sleep(seconds)
+        signal.pthread_kill(thread, signal.SIGUSR1)
+
+    signal.signal(signal.SIGUSR1, interrupt)
+    threading.Thread(target=watch, args=[threading.get_ident()], daemon=True).start()
+    with suppress(Interrupted):
+        yield
+        signal.signal(signal.SIGUSR1, signal.SIG_IGN)
+
+
+def record(host: str, first: int, every_ms: float, stop: str, wait: int, *, recovery_s: float) -> dict[str, Any]:
     from valkey.exceptions import ValkeyClusterException, ValkeyError  # noqa: PLC0415 - the first is none of the second
 
     client = client_of(host)
     number, errors, unconfirmed = first, dict[str, int](), list[int]()
     began = last = time.monotonic()
     gap_ms, gap_at_s, pauses, gaps = 0.0, 0.0, Pauses(), list[tuple[float, float]]()
-    while not Path(stop).exists():
-        try:
-            client.set(f"k{number}", f"v{number}")
-            if wait and _confirmed(client, host, f"k{number}", wait) < wait:
-                unconfirmed.append(number)
-        except (ValkeyError, ValkeyClusterException, OSError, AttributeError) as error:
-            errors[type(error).__name__] = errors.get(type(error).__name__, 0) + 1
-            # An AttributeError: so the library fails at an ASK to a node that it has never heard of. And the single
-            # server that a connection leads to may have become a replica. An application would start anew.
-            if (":" in host and not host.startswith("kept:")) or isinstance(error, AttributeError):
-                client = client_of(host)
-            time.sleep(0.005)
-            continue
-        now = time.monotonic()
-        if number == first:
-            sys.stderr.write("started\n")
-            sys.stderr.flush()
-        elif (now - last) * 1000 > gap_ms:
-            gap_ms, gap_at_s = (now - last) * 1000, last - began
-        if number != first and now - last > 4 * NAP_S:
-            gaps.append((last, now))
-        last = now
-        number += 1
-        time.sleep(every_ms / 1000)
+    recovered = False
+    with interrupted_after(stop, recovery_s or LAST_WRITE_S):
+        while not (stopping := Path(stop).exists()) or (recovery_s and not recovered):
+            try:
+                client.set(f"k{number}", f"v{number}")
+                if wait and _confirmed(client, host, f"k{number}", wait) < wait:
+                    unconfirmed.append(number)
+            except (ValkeyError, ValkeyClusterException, OSError, AttributeError) as error:
+                errors[type(error).__name__] = errors.get(type(error).__name__, 0) + 1
+                # Reconnect as an application would: the library raises AttributeError on an ASK to an unknown node,
+                # and the server behind a single connection may have become a replica.
+                if (":" in host and not host.startswith("kept:")) or isinstance(error, AttributeError):
+                    client = client_of(host)
+                time.sleep(0.005)
+                continue
+            now = time.monotonic()
+            if number == first:
+                sys.stderr.write("started\n")
+                sys.stderr.flush()
+            elif (now - last) * 1000 > gap_ms:
+                gap_ms, gap_at_s = (now - last) * 1000, last - began
+            if number != first and now - last > 4 * NAP_S:
+                gaps.append((last, now))
+            last, recovered = now, stopping
+            number += 1
+            time.sleep(every_ms / 1000)
     # A writer that still waits when it is stopped has its gap, too.
     since, now = last + every_ms / 1000, time.monotonic()
     gap_ms = max(gap_ms, (now - since) * 1000)
@@ -193,6 +234,7 @@ def record(host: str, first: int, every_ms: float, stop: str, wait: int) -> dict
         "waited_ms": round(1000 * max((pauses.without(*gap) for gap in gaps), default=0), 1),
         "gap_at_s": round(gap_at_s, 1),
         "errors": errors,
+        "recovered": recovered,
     }
 
 
@@ -248,7 +290,9 @@ COMMANDS: dict[str, Callable[..., object]] = {
     "verify": lambda host: verify(host, json.load(sys.stdin)),
     "count": count,
     "connect": lambda host, port: connect(host, int(port)),
-    "record": lambda host, first, every_ms, stop, wait: record(host, int(first), float(every_ms), stop, int(wait)),
+    "record": lambda host, first, every_ms, stop, wait, recovery_s: record(
+        host, int(first), float(every_ms), stop, int(wait), recovery_s=float(recovery_s)
+    ),
     "rivals": lambda hosts, first, every_ms, stop: rivals(hosts.split(","), int(first), float(every_ms), stop),
 }
 

@@ -8,19 +8,18 @@ from typing import Any
 from tests.e2e.harness import dataset_probe, inside
 from tests.e2e.harness.client import PYTHON, Client, sentinels, service
 from tests.e2e.harness.dataset_probe import Seen
+from tests.e2e.harness.deployment import Instance
 from tests.e2e.harness.inside import SERVER
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.program import UP_TIMEOUT_S, Result, Stack
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox
-from tests.e2e.harness.writer import Record
 
 REPLICA, FAILOVER = "replica", "failover"
 BOTH = (REPLICA, FAILOVER)
 #: Acknowledged by a primary, and not yet sent to a replica when it was killed: what is in flight, at one each 5 ms.
 IN_FLIGHT = 5
-#: Failing over takes ten seconds by the Lease, and less by Sentinels, as `bench/` measures. Here others work beside.
-HEALED_S = 90
-GAP_MS = 45_000
+#: How long a failover or a repair may take while other tests share the CPUs. `bench/` measures the real times.
+RECOVERY_TIMEOUT_S = 90
 #: Where no role moves a writer notices nothing, but that others work on the machine.
 STEADY_MS = 2000
 
@@ -73,7 +72,7 @@ def client_of(sandbox: Sandbox, stack: Stack, *, instance: str = INSTANCE, **mor
 
 
 @dataclass(frozen=True)
-class Dataset:
+class Dataset(Instance):
     """One that was brought up as `small` has it, with these numbers of members."""
 
     sandbox: Sandbox
@@ -103,8 +102,8 @@ class Dataset:
         return f"{self.name}-ro"
 
     @property
-    def ways(self) -> list[str]:
-        """Each way on which clients find the primary: the Service, and where there are Sentinels those."""
+    def endpoints(self) -> list[str]:
+        """Return the `-rw` Service and, in the `failover` topology, the Sentinels."""
         asked = sentinels(f"{self.name}-sentinel", f"{self.namespace}.{self.name}")
         return [service(self.rw), *([asked] if self.sentinels else [])]
 
@@ -127,7 +126,7 @@ class Dataset:
     def healed(self) -> Seen:
         """What there is, once it is Ready without anybody's help."""
         return dataset_probe.eventually_ready(
-            self.kube, self.namespace, self.name, self.replicas, self.sentinels, timeout_s=HEALED_S
+            self.kube, self.namespace, self.name, self.replicas, self.sentinels, timeout_s=RECOVERY_TIMEOUT_S
         )
 
     def primary(self) -> str:
@@ -172,26 +171,9 @@ class Dataset:
         eventually(
             "the Pods are replaced",
             lambda: all((now := uids_now()).get(pod, uid) != uid for pod, uid in before.items()),
-            timeout_s=HEALED_S,
+            timeout_s=RECOVERY_TIMEOUT_S,
             pause_s=0.2,
         )
-
-    @contextmanager
-    def writing(self, **how: Any) -> Generator[list[Record]]:
-        """A writer on each of the ways for as long as the block runs; their records are complete after it."""
-        first, *others = self.ways
-        with self.client.writing(first, **how) as record:
-            if not others:
-                yield [record]
-                return
-            with self.client.writing(others[0], **how) as second:
-                yield [record, second]
-
-    def missing(self, records: Iterable[Record]) -> list[int]:
-        """Those of the acknowledged writes that aren't there."""
-        numbers = [number for record in records for number in record.acknowledged]
-        assert numbers, "something was written"
-        return self.client.lost(service(self.rw), numbers)
 
 
 def make(sandbox: Sandbox, architecture: str, **changes: Any) -> Dataset:

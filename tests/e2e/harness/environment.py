@@ -19,7 +19,7 @@ def environment() -> dict[str, str]:
         [sys.executable, "-m", "local", "env"], cwd=CHECKOUT, capture_output=True, text=True, check=False, timeout=60
     )
     if told.returncode:
-        raise RuntimeError(f"No local cluster: {told.stderr.strip()}\nRun `make test T=tests/e2e`, which brings it up.")
+        raise RuntimeError(f"No local cluster: {told.stderr.strip()}\nRun `make up` to create it.")
     # The exports are shell; only a shell reads them as a person's shell would.
     script = f"{told.stdout}\nexec env -0"
     shown = subprocess.run(["bash", "-ceu", script], capture_output=True, text=True, check=True, timeout=60).stdout

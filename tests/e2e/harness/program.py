@@ -209,6 +209,15 @@ class Stack:
         known["config"]["valkey:instances"][instance] = dict(config)
         self.config_file.write_text(yaml.safe_dump(known))
 
+    def spec(self, instance: str) -> dict[str, Any]:
+        """Return the spec of an instance as it is in the stack config."""
+        return yaml.safe_load(self.config_file.read_text())["config"]["valkey:instances"][instance]
+
+    def merge(self, instance: str, **changes: Any) -> None:
+        """Set top-level keys in the spec of an instance and keep its other keys. None removes a key."""
+        merged = {**self.spec(instance), **changes}
+        self.change(instance, {key: value for key, value in merged.items() if value is not None})
+
     def start(self, *arguments: str, stack: bool = True, env: Mapping[str, str] | None = None) -> Running:
         """Begin a pulumi command."""
         command = ["pulumi", *arguments, "--non-interactive", "--color", "never"]

@@ -15,8 +15,8 @@ from tests.e2e.harness.environment import environment
 
 _STOP = "/tmp/stop-{writer}"  # noqa: S108 - in the client's own Pod
 END_S = 60
-MOST_GAP_MS = 45_000
-"""A writer that has waited for longer has hung, whatever was done to the servers meanwhile."""
+#: A writer without an acknowledged write for this long is considered hung. `bench/` measures the real write gaps.
+STALL_TIMEOUT_MS = 45_000
 #: Each writer has numbers of its own: what another one wrote can't stand in for a loss.
 _FIRST = itertools.count(100_000_000, 10_000_000)
 
@@ -76,20 +76,23 @@ def writing(
     *,
     every_ms: float = 20,
     wait: int = 0,
-    end_s: float = END_S,
     alone: bool = False,
-    most_gap_ms: float | None = MOST_GAP_MS,
+    must_recover: bool = False,
+    most_gap_ms: float | None = STALL_TIMEOUT_MS,
 ) -> Generator[Record]:
-    """Writes one key every `every_ms` for as long as the block runs; the record is complete after it.
+    """Write one key every `every_ms` during the block. The record is complete when the block has ended.
 
-    `wait`: replicas that must confirm a write before it counts. `end_s`: how long it may take to notice that it is to
-    end, which is long where no server is left: its library tries all that it knew, several times. `alone`: it goes on
-    while the API server is away.
-    `most_gap_ms`: it fails where none was acknowledged for longer than that (None: whatever the gap), or none at all.
+    `wait` is the number of replicas that must confirm a write (WAIT) before it counts as acknowledged. With `alone`,
+    the writer survives an outage of the API server. With `must_recover`, the writer ends only after one more
+    acknowledged write, which proves that a long-lived client recovers from whatever happened in the block.
+
+    Raises AssertionError if no write was acknowledged at all, or none for longer than `most_gap_ms` (None: no limit).
     """
     record, first = Record(), next(_FIRST)
     run = _left_alone if alone else _running
-    with run(namespace, pod, ["record", host, str(first), str(every_ms)], [str(wait)], end_s) as told:
+    recovery_s = END_S if must_recover else 0
+    command, options = ["record", host, str(first), str(every_ms)], [str(wait), str(recovery_s)]
+    with run(namespace, pod, command, options, END_S + recovery_s) as told:
         yield record
     missing = frozenset(told["unconfirmed"])
     numbers = range(told["first"], told["first"] + told["acknowledged"])
@@ -97,6 +100,7 @@ def writing(
     record.gap_ms, record.waited_ms = told["gap_ms"], told["waited_ms"]
     record.gap_at_s, record.errors = told["gap_at_s"], told["errors"]
     assert record.acknowledged, f"no write was acknowledged: {record}"
+    assert told["recovered"] or not must_recover, f"the writer did not recover within {END_S} s: {record.errors}"
     hung = most_gap_ms is not None and record.gap_ms > most_gap_ms
     assert not hung, f"nothing was written for {record.gap_ms / 1000:.1f} s: {record.errors}"
 

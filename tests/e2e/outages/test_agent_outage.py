@@ -15,8 +15,6 @@ from tests.e2e.platform.platform import local
 pytestmark = pytest.mark.usefixtures("repaired")
 OUTAGE_S = 60
 NODE_TIMEOUT_MS = 5000
-#: Acknowledged by a primary, and not yet sent to its replica when its node lost power: what is in flight.
-IN_FLIGHT = 5
 
 
 def test_nothing_stops_serving_while_the_api_server_is_away(
@@ -48,38 +46,3 @@ def test_nothing_stops_serving_while_the_api_server_is_away(
         for status in pod["status"]["containerStatuses"]
     ]
     assert set(restarts) == {0}
-
-
-def test_a_node_loses_power_under_a_writer_and_comes_back(
-    sandbox: Sandbox, form: Callable[..., Stack], kube: Kube
-) -> None:
-    # Kubernetes spreads Pods, and not their roles.
-    stack = form(spreadPrimaries=True)
-    client = sandbox.client(stack)
-    nodes = probe.assert_ready(kube, stack.namespace, INSTANCE)
-    written = client.write(INSTANCE, 1000)
-    places = {pod["metadata"]["name"]: pod["spec"]["nodeName"] for pod in kube.items("pods", stack.namespace)}
-    primaries = [pod for pod, node in nodes.items() if node.is_primary]
-    # Whichever node is lost, most primaries are left to elect.
-    assert len({places[pod] for pod in primaries}) == len(primaries), places
-    # And so is a copy of each shard.
-    copies = [{places[pod] for pod, node in nodes.items() if node.shard == shard} for shard in range(3)]
-    assert [len(nodes_of) for nodes_of in copies] == [2, 2, 2], places
-    # One with a primary on it, and without the writer.
-    lost = next(places[pod] for pod in primaries if places[pod] != places["client"])
-    with client.writing(INSTANCE, most_gap_ms=None) as record:
-        time.sleep(2)
-        killed = local("node", "kill", lost.removeprefix("node"))
-        assert killed.code == 0, killed.err
-        time.sleep(60)
-    # Its agents are gone with it, so that the servers elect by themselves, after their timeout. The client then still
-    # asks the ones that are silent, one after the other, and waits for each.
-    assert record.gap_ms < 60_000, record
-    missing = client.lost(INSTANCE, list(record.acknowledged))
-    assert len(missing) <= IN_FLIGHT * sum(1 for pod in primaries if places[pod] == lost), (missing, record)
-    assert client.lost(INSTANCE, written) == []
-
-    started = local("node", "start", lost.removeprefix("node"))
-    assert started.code == 0, started.err
-    probe.eventually_ready(kube, stack.namespace, INSTANCE, timeout_s=120)
-    assert client.lost(INSTANCE, written) == []

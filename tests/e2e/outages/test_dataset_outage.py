@@ -15,7 +15,7 @@ import pytest
 
 from tests.e2e.harness.both import Both
 from tests.e2e.harness.client import Client, service
-from tests.e2e.harness.dataset import FAILOVER, HEALED_S, IN_FLIGHT, Dataset, client_of, watching
+from tests.e2e.harness.dataset import FAILOVER, IN_FLIGHT, RECOVERY_TIMEOUT_S, Dataset, client_of, watching
 from tests.e2e.harness.dataset_probe import Seen
 from tests.e2e.harness.kube import eventually
 from tests.e2e.harness.probe import SilentError
@@ -63,21 +63,6 @@ def rivals_from(clients: Iterable[Client], seen: Seen) -> Iterator[list[Rivals]]
     hosts = [server.ip for server in seen.servers.values()]
     with ExitStack() as stack:
         yield [stack.enter_context(client.rivalling(hosts)) for client in clients]
-
-
-def test_the_node_of_the_primaries_loses_power_and_comes_back(both: Both) -> None:
-    lost, was = gathered(both), both.ready()
-    both.write(1000)
-    with both.writing(in_flight=IN_FLIGHT):
-        time.sleep(2)
-        faults("node", "kill", lost.removeprefix("node"))
-        time.sleep(WATCHED_S)
-    both.assert_nothing_lost()
-
-    faults("node", "start", lost.removeprefix("node"))
-    seen = both.healed()
-    assert all(seen[name].primary.pod != each.primary.pod for name, each in was.items())
-    both.assert_nothing_lost()
 
 
 def test_an_isolated_primary_takes_no_write_beside_its_successor(both: Both) -> None:
@@ -131,7 +116,7 @@ def test_nothing_stops_serving_while_the_api_server_is_away(both: Both) -> None:
         faults("cut", "api", "others")
         time.sleep(WATCHED_S)
         faults("heal", "api", "others")
-        eventually("Pods can be spoken to", lambda: all(map(_answers, both.each)), timeout_s=HEALED_S)
+        eventually("Pods can be spoken to", lambda: all(map(_answers, both.each)), timeout_s=RECOVERY_TIMEOUT_S)
     seen = both.healed()
     assert all(seen[name].primary.pod == one.primary.pod for name, one in was.items())
     for name, found in rivals.items():

@@ -19,7 +19,7 @@ from tests.e2e.harness.sandbox import INSTANCE
 
 #: Writes that a primary had acknowledged and not yet sent when it was killed: what is in flight, at one each 5 ms.
 IN_FLIGHT = 5
-HEALED_S = 120
+RECOVERY_TIMEOUT_S = 120
 NODE_TIMEOUT_MS = 2000
 SNAPSHOTS = {"config": {"appendonly": "no", "save": "1 1"}, "persistence": {"size": "64Mi"}}
 
@@ -32,7 +32,7 @@ class Watched(Breakable):
 
     def healed(self) -> None:
         """The instance becomes Ready by itself, on every node, and the API server calls all its Pods ready."""
-        eventually("the instance is Ready by itself", self.whole, timeout_s=HEALED_S)
+        eventually("the instance is Ready by itself", self.whole, timeout_s=RECOVERY_TIMEOUT_S)
 
 
 @pytest.fixture

@@ -16,12 +16,12 @@ LEASE_KIND, ROLE = "leases", "valkeyctl/role"
 
 
 #: Within moments on an idle machine, as `bench/` measures; here others work beside it.
-HEALED_S = 90.0
+RECOVERY_TIMEOUT_S = 90.0
 
 
 def by_itself(kube: Kube, namespace: str, shards: int = 3) -> dict[str, probe.Node]:
     """The nodes, once they are Ready without anybody's help."""
-    return probe.eventually_ready(kube, namespace, INSTANCE, shards, timeout_s=HEALED_S)
+    return probe.eventually_ready(kube, namespace, INSTANCE, shards, timeout_s=RECOVERY_TIMEOUT_S)
 
 
 def deleted(kube: Kube, namespace: str, nodes: dict[str, probe.Node], grace_s: int | None) -> dict[str, str]:

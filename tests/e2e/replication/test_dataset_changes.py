@@ -11,7 +11,7 @@ from tests.e2e.harness.client import kept
 from tests.e2e.harness.dataset import FAILOVER, STEADY_MS, Dataset, uids
 from tests.e2e.harness.kube import eventually
 from tests.e2e.rollouts.test_cluster_rolls import NO_ROOM
-from tests.e2e.rollouts.test_roll import MENDED_S, ROLL_S
+from tests.e2e.rollouts.test_roll import REPAIR_TIMEOUT_S, ROLL_S
 
 pytestmark = [pytest.mark.xdist_group("dataset_changes"), pytest.mark.timeout(900)]
 #: How long it takes at most until a client of the former primary is sent away from there.
@@ -58,7 +58,7 @@ def test_a_stuck_roll_stops_at_the_first_pod_and_is_mended(both: Both) -> None:
         assert "nsufficient cpu" in failed.output
         assert "won't come up again if they restart before this is mended" in failed.output
         both.configure()
-        assert both.stack.up(timeout_s=ROLL_S).seconds <= 2 * MENDED_S, "both of them"
+        both.stack.up(timeout_s=2 * REPAIR_TIMEOUT_S)
         both.ready()
     both.assert_nothing_lost()
 

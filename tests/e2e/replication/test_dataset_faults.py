@@ -11,7 +11,7 @@ import pytest
 from tests.e2e.harness import dataset_probe, inside, probe
 from tests.e2e.harness.both import Both, make_both
 from tests.e2e.harness.client import service
-from tests.e2e.harness.dataset import HEALED_S, REPLICA, Dataset, uids
+from tests.e2e.harness.dataset import RECOVERY_TIMEOUT_S, REPLICA, Dataset, uids
 from tests.e2e.harness.dataset_probe import ROLE
 from tests.e2e.harness.inside import AGENT, SERVER
 from tests.e2e.harness.sandbox import Sandbox
@@ -62,7 +62,7 @@ def test_a_roll_whose_pulumi_is_killed_is_finished_by_the_next(both: Both) -> No
         running.until(lambda mark: "replace its Pod" in mark)
         running.kill()
         both.stack.cancel()
-        both.stack.up(timeout_s=4 * HEALED_S)
+        both.stack.up(timeout_s=4 * RECOVERY_TIMEOUT_S)
         after = both.ready()
     assert all(uids(one).isdisjoint(uids(seen[name])) for name, one in after.items())
     both.assert_nothing_lost()
@@ -139,14 +139,14 @@ def test_all_pods_deleted_at_once_are_a_dataset_again(both: Both) -> None:
         for dataset in both.each:
             dataset.delete([*seen[dataset.name].servers, *seen[dataset.name].sentinels], grace_s=0)
         after = both.healed()
-    assert all(record.gap_ms < HEALED_S * 1000 for records in told for record in records), told
+    assert all(record.gap_ms < RECOVERY_TIMEOUT_S * 1000 for records in told for record in records), told
     for dataset in both.each:
         before, now = seen[dataset.name], after[dataset.name]
         assert uids(now).isdisjoint(uids(before))
         assert {pod: one.my_id for pod, one in now.sentinels.items()} == {
             pod: one.my_id for pod, one in before.sentinels.items()
         }
-        for way in dataset.ways:
+        for way in dataset.endpoints:
             written = dataset.client.write(way, 300)
             assert dataset.client.lost(way, written) == []
     assert both.stack.run("preview", "--expect-no-changes").changes() == {}

@@ -49,13 +49,13 @@ def _ready_s(dataset: Dataset, ordinal: int) -> float:
 
 def test_clients_write_through_rw_and_read_through_ro(dataset: Dataset) -> None:
     client, behind = dataset.client, service(dataset.ro)
-    for number, way in enumerate(dataset.ways):
+    for number, way in enumerate(dataset.endpoints):
         written = client.write(way, 500, first=1000 * number)
         assert len(written) == 500
         eventually(
             "the replicas have it", lambda numbers=written: not client.lost(service(dataset.ro), numbers), timeout_s=30
         )
-    assert client.count(service(dataset.rw)) == 500 * len(dataset.ways)
+    assert client.count(service(dataset.rw)) == 500 * len(dataset.endpoints)
     with pytest.raises(AssertionError, match="ReadOnly"):
         client.write(behind, 1, first=99_999)
 

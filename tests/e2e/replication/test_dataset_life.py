@@ -10,8 +10,7 @@ from tests.e2e.harness.both import make_both
 from tests.e2e.harness.client import service
 from tests.e2e.harness.dataset import (
     FAILOVER,
-    GAP_MS,
-    HEALED_S,
+    RECOVERY_TIMEOUT_S,
     REPLICA,
     STEADY_MS,
     Dataset,
@@ -87,7 +86,7 @@ def test_members_come_and_go_rest_and_come_back_with_their_volumes(sandbox: Sand
         assert [seen.primary.pod[-1] for seen in both.with_replicas(2).ready().values()] == ["2", "2"]
         both.configure(replicas=1, **VOLUMES)
         both.previewed("s0-2")
-        both.stack.up(timeout_s=HEALED_S * 4)
+        both.stack.up(timeout_s=RECOVERY_TIMEOUT_S * 4)
     both = both.with_replicas(1)
     two = both.ready()
     both.assert_nothing_lost()
@@ -103,7 +102,7 @@ def test_members_come_and_go_rest_and_come_back_with_their_volumes(sandbox: Sand
     kept = objects(kube, namespace)
     both.configure(replicas=1, paused=True, **VOLUMES)
     both.previewed("stop all 2 Pods")
-    both.stack.up(timeout_s=HEALED_S * 4)
+    both.stack.up(timeout_s=RECOVERY_TIMEOUT_S * 4)
     assert kube.items("pods", namespace, "app.kubernetes.io/managed-by=pulumi") == []
     assert {output["phase"] for output in both.stack.outputs().values()} == {"Paused"}
     told = json.loads(both.stack.valkeyctl("status", "-n", namespace, "--exit-code", "--json"))
@@ -130,19 +129,18 @@ def test_replica_and_failover_become_each_other_in_place(sandbox: Sandbox, kube:
         dataset.stack.configure({INSTANCE: small(FAILOVER, **VOLUMES)})
         seen = dataset.stack.run("preview")
         assert not [op for op in seen.changes().values() if "replace" in op or "delete" in op], seen.output
-        dataset.stack.up(timeout_s=HEALED_S * 4)
+        dataset.stack.up(timeout_s=RECOVERY_TIMEOUT_S * 4)
         watched = Dataset(sandbox, dataset.stack, dataset.client, FAILOVER, 2, 3)
         watched.ready()
         kept = {name: uid for name, uid in objects(kube, dataset.namespace).items() if name in was}
         assert kept == was
     with dataset.client.writing(service(dataset.rw)) as back:
         dataset.stack.configure({INSTANCE: small(REPLICA, **VOLUMES)})
-        dataset.stack.up(timeout_s=HEALED_S * 4)
+        dataset.stack.up(timeout_s=RECOVERY_TIMEOUT_S * 4)
         dataset.ready()
     assert objects(kube, dataset.namespace) == was
     assert dataset.missing([there, back]) == []
     assert dataset.client.lost(service(dataset.rw), before) == []
-    assert max(there.gap_ms, back.gap_ms) < GAP_MS, (there, back)
     assert kube.items("pods", dataset.namespace, "app.kubernetes.io/name=valkey-sentinel") == []
 
     dataset.stack.configure({INSTANCE: {"architecture": "cluster"}})
@@ -164,15 +162,14 @@ def test_a_change_of_the_architecture_that_was_killed_is_ended_or_taken_back(san
         for architecture in way[:-1]:
             dataset.stack.configure({INSTANCE: small(architecture, **VOLUMES)})
             running = dataset.stack.start("up", "--yes", "--skip-preview")
-            running.until(lambda mark: "role over" in mark or "hand valkey" in mark, timeout_s=4 * HEALED_S)
+            running.until(lambda mark: "role over" in mark or "hand valkey" in mark, timeout_s=4 * RECOVERY_TIMEOUT_S)
             running.kill()
             dataset.stack.cancel()
         dataset.stack.configure({INSTANCE: small(way[-1], **VOLUMES)})
-        dataset.stack.up(timeout_s=4 * HEALED_S)
+        dataset.stack.up(timeout_s=4 * RECOVERY_TIMEOUT_S)
         after = Dataset(sandbox, dataset.stack, dataset.client, way[-1], 2, 3 if way[-1] == FAILOVER else 0)
         after.ready()
     assert dataset.missing([record]) == []
-    assert record.gap_ms < GAP_MS
 
 
 # --- Sentinels ------------------------------------------------------------------------------------------------------
@@ -184,11 +181,11 @@ def test_sentinels_come_and_go_and_watch_another_instance_too(sandbox: Sandbox) 
     with dataset.writing() as records:
         dataset.configure(sentinel=watching(replicas=5))
         assert "add sentinel-3, sentinel-4, which monitor the primary" in dataset.stack.run("preview").output
-        dataset.stack.up(timeout_s=HEALED_S * 4)
+        dataset.stack.up(timeout_s=RECOVERY_TIMEOUT_S * 4)
         dataset.with_sentinels(5).ready()
         dataset.configure(sentinel=watching(replicas=3))
         assert "release sentinel-3, sentinel-4, which the others forget" in dataset.stack.run("preview").output
-        dataset.stack.up(timeout_s=HEALED_S * 4)
+        dataset.stack.up(timeout_s=RECOVERY_TIMEOUT_S * 4)
         last = dataset.ready()
     assert dataset.missing(records) == []
     assert uids(last) == uids(first)
@@ -203,5 +200,5 @@ def test_sentinels_come_and_go_and_watch_another_instance_too(sandbox: Sandbox) 
     was = dataset_probe.assert_ready(dataset.kube, dataset.namespace, "guest", replicas=1).primary.pod
     dataset.kill_server(was)
     dataset_probe.eventually_moved(dataset.kube, dataset.namespace, "guest", was)
-    dataset_probe.eventually_ready(dataset.kube, dataset.namespace, "guest", replicas=1, timeout_s=HEALED_S)
+    dataset_probe.eventually_ready(dataset.kube, dataset.namespace, "guest", replicas=1, timeout_s=RECOVERY_TIMEOUT_S)
     assert uids(dataset.healed()) == uids(first)

@@ -12,7 +12,7 @@ from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.quota import allow_no_jobs
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
-from tests.e2e.rollouts.test_roll import GAP_MS, MORE_MEMORY, ROLL_S, roll, uids
+from tests.e2e.rollouts.test_roll import MORE_MEMORY, ROLL_S, WRITE_GAP_TIMEOUT_MS, roll, uids
 
 NO_ROOM = {"requests": {"cpu": "64", "memory": "32Mi"}, "limits": {"memory": "64Mi"}}
 
@@ -40,7 +40,7 @@ def test_roles_move_as_declared_and_come_back_after_an_incident(sandbox: Sandbox
     nodes = probe.assert_ready(kube, namespace, INSTANCE)
     assert [probe.primary_of(nodes, shard).pod[-1] for shard in range(3)] == ["1", "0", "1"]
     assert client.lost(INSTANCE, record.acknowledged) == []
-    assert record.gap_ms < GAP_MS, record
+    assert record.gap_ms < WRITE_GAP_TIMEOUT_MS, record
 
     stack.configure({INSTANCE: small(preferOrdinalZero=True)})
     stack.up()
@@ -180,5 +180,5 @@ def test_an_upgrade_of_all_shards_loses_no_write(sandbox: Sandbox, kube: Kube) -
         stack.up(timeout_s=ROLL_S)
     nodes = probe.assert_ready(kube, namespace, INSTANCE)
     assert {node.server["valkey_version"][:4] for node in nodes.values()} == {"9.1."}
-    assert record.gap_ms < GAP_MS, record
+    assert record.gap_ms < WRITE_GAP_TIMEOUT_MS, record
     assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []

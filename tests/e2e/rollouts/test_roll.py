@@ -17,10 +17,9 @@ from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
 #: A roll of six Pods, on a machine that runs other tests beside it.
 ROLL_S = 400
 #: What a failover would take; a handover takes a hundredth of it.
-GAP_MS = 5000
-#: With one Pod stuck and another lost. `bench.life` holds it to what is promised to users, on a machine that does
-#: nothing else: here two or three tests share the processors.
-MENDED_S = 120
+WRITE_GAP_TIMEOUT_MS = 5000
+#: For the `up` that repairs a stuck rollout while other tests share the CPUs. `bench/` measures the promised 60 s.
+REPAIR_TIMEOUT_S = 120
 NO_IMAGE = "valkey/valkey:9.1.987"
 MORE_MEMORY = {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"memory": "72Mi"}}
 
@@ -70,7 +69,7 @@ def test_changed_resources_replace_every_pod_in_order_and_lose_nothing(sandbox: 
     with client.writing(INSTANCE) as record:
         done = stack.up(timeout_s=ROLL_S)
         probe.assert_ready(kube, namespace, INSTANCE)
-    assert record.gap_ms < GAP_MS, record
+    assert record.gap_ms < WRITE_GAP_TIMEOUT_MS, record
     assert list(in_order(steps(done))) == []
     after = uids(kube, namespace)
     assert set(after) == set(before)
@@ -133,8 +132,7 @@ def test_a_stuck_roll_stops_at_the_first_pod_and_a_corrected_config_mends_it(san
     kube.delete("pods", namespace, other, grace_s=0)
     eventually("it comes back", lambda: uids(kube, namespace).get(other) not in (None, after[other]), timeout_s=60)
     stack.configure({INSTANCE: tiny(shards=2, resources=MORE_MEMORY)})
-    mended = stack.up(timeout_s=ROLL_S)
-    assert mended.seconds <= MENDED_S
+    mended = stack.up(timeout_s=REPAIR_TIMEOUT_S)
     first = [line for line in mended.output.splitlines() if "replace its Pod" in line][:2]
     assert all("couldn't start" in line for line in first), first
     probe.assert_ready(kube, namespace, INSTANCE, shards=2)

@@ -15,7 +15,7 @@ from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
 
 pytestmark = pytest.mark.timeout(900)
 #: How long no write may succeed while slots move: some 0.1 s (`bench/`), where nobody else works beside.
-GAP_MS = 10_000
+WRITE_GAP_TIMEOUT_MS = 10_000
 #: Those that grow share a cluster.
 OUT = pytest.mark.xdist_group("scale_out")
 
@@ -73,7 +73,7 @@ def scale_out_and_in(sandbox: Sandbox, kube: Kube, version: str) -> None:
     assert set(record.errors or {}) <= ({"AttributeError"} if version == "8.1" else set())
     assert client.lost(INSTANCE, written) == []
     assert client.lost(INSTANCE, record.acknowledged) == []
-    assert record.gap_ms < GAP_MS, record
+    assert record.gap_ms < WRITE_GAP_TIMEOUT_MS, record
     stack.run("preview", "--expect-no-changes")
 
 

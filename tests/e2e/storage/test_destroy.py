@@ -8,7 +8,7 @@ from tests.e2e.harness.kube import GROUPS, Kube, eventually
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
 
-BOUND_S = 60.0
+DESTROY_TIMEOUT_S = 60.0
 
 
 def _half_made(stack: Stack, kube: Kube) -> None:
@@ -66,8 +66,7 @@ STATES: dict[str, Callable[[Stack, Kube], None]] = {
 def test_destroy_leaves_nothing(sandbox: Sandbox, kube: Kube, state: str) -> None:
     stack = sandbox.stack(config=tiny())
     STATES[state](stack, kube)
-    gone = stack.destroy()
-    assert gone.seconds < BOUND_S
+    gone = stack.destroy(timeout_s=DESTROY_TIMEOUT_S)
     assert "Traceback" not in gone.output
     assert stack.resources() == []
     eventually("the namespace goes", lambda: kube.namespace(sandbox.namespace) is None, timeout_s=60)
@@ -77,8 +76,7 @@ def test_destroy_of_three_shards(sandbox: Sandbox, kube: Kube) -> None:
     # The guards let their shards go although each still owns slots: the whole instance goes.
     stack = sandbox.stack(config=small())
     stack.up()
-    gone = stack.destroy()
-    assert gone.seconds < BOUND_S
+    stack.destroy(timeout_s=DESTROY_TIMEOUT_S)
     assert stack.resources() == []
     eventually("the namespace goes", lambda: kube.namespace(sandbox.namespace) is None, timeout_s=60)
 

@@ -25,20 +25,6 @@ def test_all_pods_deleted_at_once_keep_ids_and_data(sandbox: Sandbox, kube: Kube
     assert client.lost(INSTANCE, written) == []
 
 
-def test_destroy_and_up_again_find_retained_data(sandbox: Sandbox, kube: Kube) -> None:
-    stack = sandbox.stack(config=tiny(shards=2, persistence={"size": "64Mi", "reclaimPolicy": "Retain"}))
-    stack.up()
-    nodes = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=2)
-    written = sandbox.client(stack).write(INSTANCE, 1500)
-    kube.delete("pods", sandbox.namespace, "client", grace_s=0)
-    kube.delete("configmaps", sandbox.namespace, "client")
-    stack.destroy()
-    stack.up()
-    after = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=2)
-    assert {pod: node.node_id for pod, node in after.items()} == {pod: node.node_id for pod, node in nodes.items()}
-    assert sandbox.client(stack).lost(INSTANCE, written) == []
-
-
 def test_datasets_are_destroyed_and_find_their_retained_data(sandbox: Sandbox, kube: Kube) -> None:
     """Their disks don't tell which of them has the newest: the last primary's, wherever that was."""
     both = make_both(sandbox, persistence={"size": "64Mi", "reclaimPolicy": "Retain"})

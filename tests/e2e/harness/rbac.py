@@ -1,0 +1,38 @@
+"""A deployer whose only permissions are those of the Role in the documentation."""
+
+import re
+from pathlib import Path
+
+import yaml
+
+from tests.e2e.harness.environment import CHECKOUT
+from tests.e2e.harness.kube import Kube, Object
+
+DEPLOYER = "valkey-deployer"
+
+
+def documented_role() -> Object:
+    """Return the deployer's Role exactly as a user would copy it from the documentation."""
+    pages = [page.read_text() for page in sorted((CHECKOUT / "docs").rglob("*.md"))]
+    blocks = [block for page in pages for block in re.findall(r"```yaml\n(.*?)```", page, re.DOTALL)]
+    (role,) = [block for block in blocks if "\nkind: Role\n" in block and DEPLOYER in block]
+    return yaml.safe_load(role)
+
+
+def write_deployer_kubeconfig(kube: Kube, namespace: str, file: Path) -> None:
+    """Bind the documented Role to a new ServiceAccount in `namespace`, and write a kubeconfig with its token."""
+    metadata = {"name": DEPLOYER}
+    kube.create("serviceaccounts", namespace, {"metadata": metadata})
+    kube.create("roles", namespace, {**documented_role(), "metadata": metadata})
+    binding = {
+        "metadata": metadata,
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": DEPLOYER},
+        "subjects": [{"kind": "ServiceAccount", "name": DEPLOYER, "namespace": namespace}],
+    }
+    kube.create("rolebindings", namespace, binding)
+    path = f"{kube.path('serviceaccounts', namespace, DEPLOYER)}/token"
+    token = kube.request("POST", path, {"spec": {"expirationSeconds": 7200}})["status"]["token"]
+    kubeconfig = yaml.safe_load(Path(kube.kubeconfig).read_text())
+    for user in kubeconfig["users"]:
+        user["user"] = {"token": token}
+    file.write_text(yaml.safe_dump(kubeconfig))

@@ -1,0 +1,202 @@
+"""Actions and checks that several journeys share. They work on every topology."""
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from tests.e2e.harness import direct, probe
+from tests.e2e.harness.deployment import Deployment, Instance
+from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.leaks import secret_of
+from tests.e2e.harness.program import Result, Stack
+
+#: For anything that Kubernetes or the agents do on their own while other journeys share the CPUs.
+TIMEOUT_S = 120
+RETAINED_VOLUMES = {"size": "64Mi", "reclaimPolicy": "Retain"}
+#: A tag of the running minor version that no registry has.
+MISSING_IMAGE = "valkey/valkey:8.1.987"
+#: Contains characters that break careless quoting in a shell or in valkey.conf.
+NEW_PASSWORD = "another-Pässwört $(id) \\x"  # noqa: S105 - test data
+
+
+def on_every_server(deployment: Deployment[Any], command: str) -> dict[str, str]:
+    """Send a command to every Valkey server, and return the replies by Pod name."""
+    namespace = deployment.stack.namespace
+    return {pod: probe.command(one.kube, namespace, pod, command) for one in deployment.each for pod in one.pods()}
+
+
+def config_values(deployment: Deployment[Any], directive: str) -> set[str]:
+    """Return the distinct values that the servers report for `CONFIG GET directive`."""
+    replies = on_every_server(deployment, f"CONFIG GET {directive}")
+    return {reply.partition("\n")[2].strip() for reply in replies.values()}
+
+
+def minor_versions(deployment: Deployment[Any]) -> set[str]:
+    """Return the distinct minor versions that the servers run, such as `9.1`."""
+    replies = on_every_server(deployment, "INFO server")
+    return {probe.parse_info(reply)["valkey_version"].rpartition(".")[0] for reply in replies.values()}
+
+
+def process_ids(deployment: Deployment[Any]) -> dict[str, str]:
+    """Return the `run_id` of every server by Pod name. It changes whenever the server process restarts."""
+    return {pod: probe.parse_info(reply)["run_id"] for pod, reply in on_every_server(deployment, "INFO server").items()}
+
+
+def object_uids(kube: Kube, namespace: str, *kinds: str) -> dict[str, str]:
+    """Return the UIDs of the managed objects of these kinds, by `kind/name`."""
+    return {
+        f"{kind}/{item['metadata']['name']}": item["metadata"]["uid"]
+        for kind in kinds
+        for item in kube.items(kind, namespace, "app.kubernetes.io/managed-by=pulumi")
+    }
+
+
+def passwords(kube: Kube, stack: Stack) -> list[str]:
+    """Return every password of the stack's instances, including those of their Sentinels."""
+    found: list[str] = []
+    for output in stack.outputs().values():
+        found.append(secret_of(kube, stack.namespace, output["secretName"], output["secretKey"]))
+        if sentinels := output.get("sentinelSecretName"):
+            found += [secret_of(kube, stack.namespace, sentinels, key) for key in ("password", "operator")]
+    return found
+
+
+def accepts_password(instance: Instance, password: str) -> bool:
+    """Return whether every server of the instance lets a new connection authenticate with `password`."""
+    try:
+        for pod in instance.pods().values():
+            with direct.talk(pod, password=password) as server:
+                server.ask("PING")
+    except direct.UnreachableError:
+        return False
+    return True
+
+
+def delete_pods(kube: Kube, namespace: str, names: Iterable[str]) -> None:
+    """Delete the Pods at the same time, and wait until their StatefulSets have replaced all of them."""
+
+    def uids() -> dict[str, str]:
+        return {pod["metadata"]["name"]: pod["metadata"]["uid"] for pod in kube.items("pods", namespace)}
+
+    current = uids()
+    before = {name: current[name] for name in names}
+    for name in before:
+        kube.delete("pods", namespace, name)
+
+    def replaced() -> bool:
+        now = uids()
+        return all(now.get(name, uid) != uid for name, uid in before.items())
+
+    eventually("every deleted Pod is replaced", replaced, timeout_s=2 * TIMEOUT_S, pause_s=1)
+
+
+def kill_update(stack: Stack, when: Callable[[str], bool]) -> None:
+    """Start `pulumi up`, send it SIGKILL at the first mark that `when` accepts, and release the state lock."""
+    running = stack.start("up", "--yes", "--skip-preview")
+    running.until(when, timeout_s=2 * TIMEOUT_S)
+    running.kill()
+    stack.cancel()
+
+
+def assert_refused(result: Result, *facts: str) -> None:
+    """Assert that a Pulumi command failed without a traceback, and that its output contains each of `facts`."""
+    output = " ".join(result.output.split())
+    assert result.code != 0, result.output
+    assert "Traceback" not in output, result.output
+    for fact in facts:
+        assert fact in output, f"{fact!r} is missing from:\n{result.output}"
+
+
+def change_settings(deployment: Deployment[Any]) -> None:
+    """Change one directive and remove another. Both must be live when `up` returns, with no restart or client error."""
+    assert config_values(deployment, "hz") == {"20"}
+    before = process_ids(deployment)
+    deployment.change(config={"maxmemory-policy": "volatile-ttl"})
+    assert "volatile-ttl" in deployment.stack.run("preview").log.diagnostics()
+    with deployment.writing(must_recover=True) as records:
+        deployment.apply()
+        assert config_values(deployment, "maxmemory-policy") == {"volatile-ttl"}
+        assert config_values(deployment, "hz") == {"10"}, "a removed directive returns to the server's default"
+    assert not any(record.errors for record in records), records
+    assert process_ids(deployment) == before
+
+
+def change_password(deployment: Deployment[Any]) -> None:
+    """Change the password Secrets. The servers must accept both passwords, with no restart or client error."""
+    stack, before = deployment.stack, process_ids(deployment)
+    outputs = stack.outputs()
+    with deployment.writing(wait=1, must_recover=True) as records:
+        for instance in deployment.each:
+            secret, key = outputs[instance.name]["secretName"], outputs[instance.name]["secretKey"]
+            old_password = secret_of(instance.kube, stack.namespace, secret, key)
+            instance.kube.patch("secrets", stack.namespace, secret, {"stringData": {key: NEW_PASSWORD}})
+            eventually(
+                f"{instance.name} accepts the new password",
+                lambda instance=instance: accepts_password(instance, NEW_PASSWORD),
+                timeout_s=TIMEOUT_S,
+            )
+            assert accepts_password(instance, old_password), "the old password stays valid for a grace period"
+            assert not accepts_password(instance, "a wrong password")
+        stack.up()
+    assert not any(record.errors for record in records), records
+    assert process_ids(deployment) == before
+    for instance in deployment.each:
+        instance.client.remove()
+        instance.client.start()  # A new Pod reads the new password; a mounted Secret would lag behind.
+    # Replicas have to authenticate again. The caller checks that they do.
+    on_every_server(deployment, "CLIENT KILL TYPE replica")
+
+
+def deploy_missing_image(deployment: Deployment[Any]) -> None:
+    """Roll out an image that cannot be pulled, and revert it. Only one Pod per instance may be affected."""
+    before = deployment.pod_uids()
+    with deployment.writing(must_recover=True) as records:
+        deployment.change(version=None, image=MISSING_IMAGE)
+        assert_refused(deployment.stack.up(expect=None, timeout_s=3 * TIMEOUT_S), MISSING_IMAGE)
+        for instance in deployment.each:
+            replaced = [name for name, pod in instance.pods().items() if pod["metadata"]["uid"] != before[name]]
+            assert len(replaced) == 1, f"the rollout of {instance.name} must stop at its first Pod: {replaced}"
+        deployment.apply(version="8.1", image=None)
+    assert not any(record.errors for record in records), records
+
+
+def upgrade(deployment: Deployment[Any]) -> Result:
+    """Upgrade from 8.1 to 9.1, which replaces every Pod. Return the result of `up`."""
+    assert minor_versions(deployment) == {"8.1"}
+    before = deployment.pod_uids()
+    with deployment.writing(must_recover=True):
+        result = deployment.apply(version="9.1")
+        assert minor_versions(deployment) == {"9.1"}
+    after = deployment.pod_uids()
+    assert after.keys() == before.keys()
+    assert set(after.values()).isdisjoint(before.values())
+    return result
+
+
+def pause_and_resume(deployment: Deployment[Any], kube: Kube) -> None:
+    """Pause under a writer and resume. No Pod may be left in between, and no other object may be replaced."""
+    stack, kinds = deployment.stack, ("persistentvolumeclaims", "statefulsets", "services", "secrets")
+    before = object_uids(kube, stack.namespace, *kinds)
+    with deployment.writing(most_gap_ms=None):
+        deployment.apply(paused=True)
+    assert object_uids(kube, stack.namespace, "pods") == {}
+    assert {output["phase"] for output in stack.outputs().values()} == {"Paused"}
+    deployment.apply(paused=None)
+    assert object_uids(kube, stack.namespace, *kinds) == before
+
+
+def destroy_and_recreate(deployment: Deployment[Any], kube: Kube) -> None:
+    """Destroy the stack and deploy it again. The PVCs must survive, and be the ones that the new Pods use."""
+    stack = deployment.stack
+    claims = object_uids(kube, stack.namespace, "persistentvolumeclaims")
+    assert claims
+    stack.destroy()
+    assert stack.resources() == []
+    eventually(
+        "the workloads are deleted",
+        lambda: not object_uids(kube, stack.namespace, "pods", "statefulsets", "services"),
+        timeout_s=2 * TIMEOUT_S,
+        pause_s=1,
+    )
+    assert object_uids(kube, stack.namespace, "persistentvolumeclaims") == claims
+    deployment.apply()
+    assert object_uids(kube, stack.namespace, "persistentvolumeclaims") == claims

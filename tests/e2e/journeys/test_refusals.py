@@ -1,0 +1,161 @@
+"""Journey: mistakes and unsafe changes are refused with their cause, and leave the instance untouched.
+
+The instance is one server without a volume, so any Pod replacement that slipped through would lose its data.
+"""
+
+from collections.abc import Generator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from tests.e2e.harness.cluster import Cluster
+from tests.e2e.harness.deployment import Deployment
+from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.program import Stack
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
+from tests.e2e.journeys import steps
+
+SPEC = tiny(replicas=0)
+#: Instance name -> its spec, the wrong key, and a word that the error for that key must contain.
+MISTAKES: dict[str, tuple[dict[str, Any], str, str]] = {
+    "unknown-key": (small(shard=3), "shard", "shards"),
+    "wrong-type": (small(shards="many"), "shards", "many"),
+    "impossible-value": (small(shards=2), "shards", "allowFewShards"),
+    "owned-setting": (small(config={"cluster-enabled": "no"}), "config", "cluster-enabled"),
+    "slot-gap": (small(slots={0: "0-5460", 1: "5461-10000", 2: "10923-16383"}), "slots", "10001"),
+}
+#: The refused spec, and facts that the error must contain.
+UNSAFE_CHANGES: dict[str, tuple[dict[str, Any], tuple[str, ...]]] = {
+    "downgrade": ({**SPEC, "version": "8.1"}, ("8.1.8", "9.1")),
+    "other-architecture": ({"architecture": "replica"}, ("cluster", "replica", "copy the data")),
+    "restart-of-the-only-copy": ({**SPEC, "restart": "now"}, ("only copy", "allowDataLoss")),
+    "value-that-the-server-rejects": (
+        {**SPEC, "config": {"maxmemory-policy": "allkeys-lru", "locale-collate": "xx_NOWHERE"}},
+        ("locale-collate", "CONFIG SET failed"),
+    ),
+}
+
+
+@pytest.fixture(scope="module")
+def stack(module_sandbox: Sandbox) -> Stack:
+    return module_sandbox.stack(config=SPEC)
+
+
+@pytest.fixture(scope="module")
+def deployment(module_sandbox: Sandbox, kube: Kube, stack: Stack) -> Deployment[Cluster]:
+    stack.configure({INSTANCE: SPEC})
+    stack.up()
+    deployment = Deployment(stack, (Cluster(kube, stack, module_sandbox.client(stack)),))
+    deployment.write(500)
+    return deployment
+
+
+@contextmanager
+def unchanged(deployment: Deployment[Cluster], kube: Kube) -> Generator[None]:
+    """Assert that the block changes neither the server nor its workload, and that a writer sees no error."""
+
+    def state() -> tuple[object, ...]:
+        namespace = deployment.stack.namespace
+        return (
+            steps.process_ids(deployment),
+            steps.config_values(deployment, "maxmemory-policy"),
+            steps.object_uids(kube, namespace, "statefulsets", "pods", "secrets"),
+            [item["spec"] for item in kube.items("statefulsets", namespace)],
+            (kube.get("configmaps", namespace, f"{INSTANCE}-config") or {})["data"],
+        )
+
+    before = state()
+    with deployment.writing(must_recover=True) as records:
+        yield
+    deployment.stack.configure({INSTANCE: SPEC})
+    assert state() == before
+    assert not any(record.errors for record in records), records
+    deployment.assert_nothing_lost()
+
+
+def test_all_config_mistakes_are_reported_together(stack: Stack, kube: Kube) -> None:
+    stack.configure({name: spec for name, (spec, _, _) in MISTAKES.items()})
+    result = stack.run("preview", expect=None)
+    steps.assert_refused(result)
+    for name, (_, key, word) in MISTAKES.items():
+        assert any(f"{name}.{key}" in line and word in line for line in result.output.splitlines()), result.output
+    assert kube.namespace(stack.namespace) is None
+
+
+def test_unknown_context(stack: Stack) -> None:
+    stack.configure({INSTANCE: SPEC}, kubernetes={"context": "no-such-context", "namespace": stack.namespace})
+    steps.assert_refused(stack.run("preview", expect=None), "no-such-context")
+
+
+def test_existing_object_with_the_same_name(stack: Stack, kube: Kube) -> None:
+    name = f"{INSTANCE}-config"
+    kube.create_namespace(stack.namespace)
+    created = kube.create("configmaps", stack.namespace, {"metadata": {"name": name}, "data": {"mine": "yes"}})
+    stack.configure({INSTANCE: SPEC})
+    steps.assert_refused(stack.up(expect=None), "ConfigMap", name)
+    assert kube.get("configmaps", stack.namespace, name) == created
+    assert steps.object_uids(kube, stack.namespace, "statefulsets", "services", "secrets") == {}
+    kube.delete("configmaps", stack.namespace, name)
+
+
+def test_first_up(deployment: Deployment[Cluster]) -> None:
+    deployment.each[0].ready()
+    deployment.assert_nothing_lost()
+
+
+@pytest.mark.parametrize("change", UNSAFE_CHANGES)
+def test_unsafe_change(deployment: Deployment[Cluster], kube: Kube, change: str) -> None:
+    spec, facts = UNSAFE_CHANGES[change]
+    with unchanged(deployment, kube):
+        deployment.stack.configure({INSTANCE: spec})
+        # `--yes` without `--skip-preview`, as in CI: the refusal may come from the preview or from the update.
+        steps.assert_refused(deployment.stack.run("up", "--yes", expect=None), *facts)
+
+
+def test_instance_of_another_stack(deployment: Deployment[Cluster], module_sandbox: Sandbox, kube: Kube) -> None:
+    other = module_sandbox.stack("other", config=SPEC)
+    with unchanged(deployment, kube):
+        steps.assert_refused(other.up(expect=None), f"organization/valkey/{deployment.stack.name}/{INSTANCE}")
+        other.destroy()
+
+
+def test_unreachable_api_server(deployment: Deployment[Cluster], kube: Kube, tmp_path: Path) -> None:
+    stack, kubeconfig = deployment.stack, yaml.safe_load(Path(kube.kubeconfig).read_text())
+    for entry in kubeconfig["clusters"]:
+        entry["cluster"]["server"] = "https://127.0.0.1:9"
+    (tmp_path / "kubeconfig").write_text(yaml.safe_dump(kubeconfig))
+    before = [resource["urn"] for resource in stack.resources()]
+    result = stack.run("up", "--yes", "--skip-preview", expect=None, KUBECONFIG=str(tmp_path / "kubeconfig"))
+    steps.assert_refused(result, "127.0.0.1:9")
+    assert [resource["urn"] for resource in stack.resources()] == before
+
+
+def test_replacing_the_dynamic_resources_deletes_nothing(deployment: Deployment[Cluster], kube: Kube) -> None:
+    stack = deployment.stack
+    urns = [resource["urn"] for resource in stack.resources() if "dynamic/valkey:" in resource["type"]]
+    with unchanged(deployment, kube):
+        result = stack.up(*(f"--replace={urn}" for urn in urns))
+    assert list(result.changes().values()).count("delete-replaced") == len(urns) > 0
+
+
+def test_data_loss_is_accepted_with_consent(deployment: Deployment[Cluster]) -> None:
+    (cluster,), before = deployment.each, deployment.pod_uids()
+    deployment.apply(restart="now", allowDataLoss=True)
+    cluster.ready()
+    assert set(deployment.pod_uids().values()).isdisjoint(before.values())
+    assert cluster.client.count(INSTANCE) == 0
+
+
+def test_destroy_leaves_nothing(deployment: Deployment[Cluster], kube: Kube) -> None:
+    stack = deployment.stack
+    stack.destroy()
+    assert stack.resources() == []
+    kinds = ("pods", "statefulsets", "services", "configmaps", "secrets", "roles", "leases", "networkpolicies")
+    eventually(
+        "every object is deleted",
+        lambda: not steps.object_uids(kube, stack.namespace, *kinds),
+        timeout_s=steps.TIMEOUT_S,
+    )

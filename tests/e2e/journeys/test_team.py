@@ -1,0 +1,184 @@
+"""Journey: a team deploys all three topologies with TLS from its own program, as its CI would.
+
+The program imports the installed package and brings its own Kubernetes provider. The deployer has only the Role from
+the documentation, and the policy pack checks every change with the staging profile.
+"""
+
+import json
+import shutil
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.e2e.harness import dataset
+from tests.e2e.harness.certified import SECRET, Certified, await_renewed, served_certificates
+from tests.e2e.harness.client import Client, service
+from tests.e2e.harness.cluster import Cluster
+from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S, Deployment
+from tests.e2e.harness.environment import CHECKOUT
+from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.leaks import leaks
+from tests.e2e.harness.program import Stack
+from tests.e2e.harness.rbac import write_deployer_kubeconfig
+from tests.e2e.harness.sandbox import Sandbox, tiny
+from tests.e2e.journeys import steps
+
+PROGRAM = '''
+"""An application's program. It has a module named `components`, which must not clash with the package."""
+
+import components
+import pulumi
+import pulumi_kubernetes as kubernetes
+import valkey_components as valkey
+
+assert components.NAME
+TOPOLOGIES = {
+    "cluster": (valkey.ValkeyCluster, valkey.ClusterArgs),
+    "failover": (valkey.ValkeyFailover, valkey.FailoverArgs),
+    "replica": (valkey.ValkeyReplica, valkey.ReplicaArgs),
+}
+config = pulumi.Config("valkey")
+target = config.require_object("kubernetes")
+provider = kubernetes.Provider("team", context=target["context"], cluster_identifier="team")
+for name, spec in config.require_object("instances").items():
+    component, args = TOPOLOGIES[spec.pop("architecture")]
+    options = pulumi.ResourceOptions(providers=[provider])
+    pulumi.export(name, component(name, args(namespace=target["namespace"], **spec), options).summary)
+'''
+POLICY_PACK = ("--policy-pack", "policies", "--policy-pack-config", "policies/profiles/staging.json")
+#: `agent: {}` selects the default agent image, which the other journeys replace with one that starts faster.
+COMMON: dict[str, Any] = {
+    "version": "9.1.2",
+    "replicas": 1,
+    "agent": {},
+    "persistence": steps.RETAINED_VOLUMES,
+    "tls": {"secretName": SECRET},
+}
+SPECS = {
+    "sessions": tiny(**COMMON),
+    "cache": dataset.small(dataset.REPLICA, **COMMON),
+    "orders": dataset.small(dataset.FAILOVER, **COMMON),
+}
+
+
+@pytest.fixture(scope="module")
+def certificates(module_sandbox: Sandbox, kube: Kube) -> Certified:
+    return Certified(module_sandbox, kube, module_sandbox.folder, instances=list(SPECS))
+
+
+@pytest.fixture(scope="module")
+def stack(module_sandbox: Sandbox, kube: Kube, installed: Path, certificates: Certified) -> Stack:
+    """The team's stack before its first update, with a copy of the policy pack in the project."""
+    stack = module_sandbox.stack(main=PROGRAM, site=installed)
+    stack.configure(SPECS)
+    kubeconfig = module_sandbox.folder / "kubeconfig"
+    write_deployer_kubeconfig(kube, stack.namespace, kubeconfig)
+    stack.env["KUBECONFIG"] = str(kubeconfig)
+
+    shutil.copytree(CHECKOUT / "policies", stack.project / "policies")
+    profile = stack.project / POLICY_PACK[-1]
+    rules = json.loads(profile.read_text())
+    rules["image-pinned"]["require"] = "line"  # The tag of the default agent image has no patch version.
+    profile.write_text(json.dumps(rules))
+    return stack
+
+
+@pytest.fixture(scope="module")
+def deployment(module_sandbox: Sandbox, kube: Kube, stack: Stack) -> Deployment[Cluster | dataset.Dataset]:
+    """The deployed instances, each with a client that verifies the server's certificate and host name."""
+    result = stack.up(*POLICY_PACK, timeout_s=ROLLOUT_TIMEOUT_S)
+    assert "[mandatory]" not in result.output
+    clients = {
+        name: dataset.client_of(module_sandbox, stack, instance=name, name=f"{name}-client", tls=SECRET)
+        for name in SPECS
+    }
+    instances = (
+        Cluster(kube, stack, clients["sessions"]),
+        dataset.Dataset(module_sandbox, stack, clients["cache"], dataset.REPLICA, replicas=1, name="cache"),
+        dataset.Dataset(module_sandbox, stack, clients["orders"], dataset.FAILOVER, 1, sentinels=3, name="orders"),
+    )
+    return Deployment(stack, instances)
+
+
+def test_policy_pack_rejects_an_instance_without_tls(stack: Stack, kube: Kube) -> None:
+    stack.merge("cache", tls=None)
+    steps.assert_refused(stack.run("preview", *POLICY_PACK, expect=None), "[mandatory] tls", "cache")
+    assert kube.items("statefulsets", stack.namespace) == []
+    stack.configure(SPECS)
+
+
+def test_first_up_with_the_documented_role(deployment: Deployment[Any]) -> None:
+    for instance in deployment.each:
+        instance.ready()
+    deployment.write(500)
+    deployment.assert_nothing_lost()
+    stack = deployment.stack
+    statuses = json.loads(stack.valkeyctl("status", "--namespace", stack.namespace, "--exit-code", "--json"))
+    assert {status["instance"] for status in statuses} == set(SPECS)
+
+
+def test_second_up_changes_nothing(deployment: Deployment[Any]) -> None:
+    assert deployment.stack.up("--expect-no-changes").changes() == {}
+
+
+def test_plaintext_connections_are_rejected(deployment: Deployment[Any], kube: Kube) -> None:
+    output = deployment.stack.outputs()["cache"]
+    client = Client(kube, deployment.stack.namespace, output["secretName"], output["secretKey"], name="plaintext")
+    assert client.connects("cache-rw", 6379)
+    with pytest.raises(AssertionError, match="ConnectionError"):
+        client.count(service("cache-rw"))
+    client.remove()
+
+
+def test_renewed_certificate_is_loaded_without_restarting_servers(
+    deployment: Deployment[Any], certificates: Certified, kube: Kube
+) -> None:
+    namespace, processes = deployment.stack.namespace, steps.process_ids(deployment)
+    before = served_certificates(kube, namespace)
+    assert len(before) == 9, "six servers and three Sentinels"
+    with deployment.writing(must_recover=True):
+        certificates.renew()
+        await_renewed(kube, namespace, before)
+        for instance in deployment.each:
+            instance.healed()
+    assert steps.process_ids(deployment) == processes
+    deployment.assert_nothing_lost()
+
+
+def test_rolling_restart_with_a_new_setting(deployment: Deployment[Any]) -> None:
+    before = deployment.pod_uids()
+    deployment.change(restart="first", config={"hz": 20})
+    with deployment.writing(must_recover=True):
+        deployment.stack.up(*POLICY_PACK, timeout_s=ROLLOUT_TIMEOUT_S)
+        for instance in deployment.each:
+            instance.ready()
+    assert set(deployment.pod_uids().values()).isdisjoint(before.values())
+    assert steps.config_values(deployment, "hz") == {"20"}
+    deployment.assert_nothing_lost()
+
+
+def test_policy_pack_rejects_deleting_an_instance(deployment: Deployment[Any]) -> None:
+    stack = deployment.stack
+    specs = {name: stack.spec(name) for name in SPECS}
+    stack.configure({name: spec for name, spec in specs.items() if name != "orders"})
+    steps.assert_refused(stack.run("preview", *POLICY_PACK, expect=None), "[mandatory] data-kept", "orders-s0")
+    stack.configure(specs)
+
+
+def test_no_password_is_readable_outside_its_secret(deployment: Deployment[Any], kube: Kube) -> None:
+    stack = deployment.stack
+    # The most verbose log contains every message between the engine and the providers.
+    stack.run("preview", "--diff", "-v=11", "--logtostderr")
+    assert leaks(kube, stack, stack.namespace, steps.passwords(kube, stack)) == []
+
+
+def test_destroy_with_the_documented_role(deployment: Deployment[Any], kube: Kube) -> None:
+    stack = deployment.stack
+    stack.destroy()
+    assert stack.resources() == []
+    eventually(
+        "the workloads are deleted",
+        lambda: not steps.object_uids(kube, stack.namespace, "statefulsets", "services", "roles"),
+        timeout_s=steps.TIMEOUT_S,
+    )
