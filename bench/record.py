@@ -6,19 +6,19 @@ import os
 import platform
 import subprocess
 import time
+import timeit
 from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
-
-from tests.core_speed import work_s
 
 RESULTS = Path(__file__).parent / "results"
 
 
 def core_ms() -> float:
     """What a fixed piece of work takes a core now: a virtual machine may be half as fast as a minute ago."""
-    return round(work_s(time.process_time, times=3) * 1000, 1)
+    runs_s = timeit.repeat(lambda: sum(n & 1 for n in range(1_000_000)), timer=time.process_time, repeat=3, number=1)
+    return round(min(runs_s) * 1000, 1)
 
 
 def save(name: str, samples: Sequence[Any], **more: object) -> None:

@@ -1,18 +1,39 @@
-"""For every test: it may come too late to begin, or have its turn on another day."""
+"""Rules for the whole suite: every selected test runs, and Hypothesis generates the same examples in every run."""
 
-import os
-import time
+from collections.abc import Generator
+from typing import TypeVar
 
 import pytest
+from hypothesis import HealthCheck, settings
 
-from tests.run import BEGIN_UNTIL, DAY, NO_TIME, OTHER_DAY, TURNS
+Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
+
+# Deadlines and the `too_slow` health check depend on the load of the machine, and the database on earlier runs.
+settings.register_profile(
+    "quick", derandomize=True, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+)
+# `--hypothesis-profile=full` raises the example counts of the expensive tests: see `tests.budget`.
+settings.register_profile("full", settings.get_profile("quick"))
+settings.load_profile("quick")
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Before any fixture: in the run of all tests there may be no time left. Its stage hasn't passed then."""
-    turn, day = item.get_closest_marker("in_turn"), os.environ.get(DAY)
-    if turn is not None and day and (int(day) - int(turn.args[0])) % TURNS:
-        pytest.skip(OTHER_DAY)
-    if time.time() > float(os.environ.get(BEGIN_UNTIL, "inf")):
-        pytest.skip(NO_TIME)
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Fail a test that is skipped or marked as an expected failure."""
+    return _fail_if_skipped((yield))
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    """Fail a module that skips itself, e.g. with `pytest.importorskip`."""
+    return _fail_if_skipped((yield))
+
+
+def _fail_if_skipped(report: Report) -> Report:
+    # pytest does not count a failed report that still has the attribute `wasxfail`.
+    xfail_reason = vars(report).pop("wasxfail", None)
+    if report.skipped or xfail_reason is not None:
+        reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else xfail_reason
+        report.outcome = "failed"
+        report.longrepr = f"skip and xfail are not allowed in this suite; fix the test or delete it ({reason})"
+    return report

@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from valkeyctl.agent.disk import NODE_TABLE, Unreadable, ceded, loads_log, persistence, read_disk
@@ -228,7 +228,6 @@ def test_the_head_of_a_snapshot(start: bytes, head: Head) -> None:
     assert read_head(start) == head
 
 
-@settings(deadline=None)
 @given(st.binary(max_size=80))
 def test_nonsense_in_a_snapshot_tells_no_place(tail: bytes) -> None:
     read = read_head(b"VALKEY080" + tail)

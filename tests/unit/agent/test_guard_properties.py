@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.unit.agent.guard_cases import State, node_id, stream, succeed, world_of
@@ -87,7 +87,7 @@ def _replace_primary(draw: st.DrawFn, world: World, former: Member) -> None:
     succeed(world, heir, knows=knows)
 
 
-@settings(max_examples=50, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@settings(max_examples=50)
 @given(worlds())
 def test_all_ends_well(case: tuple[World, dict[Member, Fault], int]) -> None:
     world, faults, primary_ordinal = case
@@ -170,7 +170,7 @@ OTHERS = st.fixed_dictionaries(
 WAITED = st.sampled_from([0.0, 2.0, 5.0, 20.0, 70.0, 700.0, 3100.0])
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=200)
 @given(MINE, st.none() | ITS, OTHERS, WAITED)
 def test_every_wait_ends_when_it_was_said_to(
     me: Tale, its: Tale | None, others: dict[Member, Tale], waited_s: float
@@ -195,7 +195,7 @@ def serves_unwarned(me: Tale, heard: dict[Member, Tale], waited_s: float) -> boo
     return isinstance(verdict, Start) and not verdict.warning and not verdict.cedes and serves
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=200)
 @given(MINE, st.none() | ITS, OTHERS, WAITED)
 def test_who_starts_to_serve_without_a_warning_knows_of_nobody_with_more(
     me: Tale, its: Tale | None, others: dict[Member, Tale], waited_s: float
@@ -210,7 +210,7 @@ def test_who_starts_to_serve_without_a_warning_knows_of_nobody_with_more(
     assert not any(newer_owners(me.node_id, me.slots - taken, me.config_epoch, heard))
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=200)
 @given(MINE, ITS, OTHERS, WAITED, st.none() | WAITED)
 def test_nobody_takes_over_without_a_promise_nor_with_data_that_may_be_nothing(
     its: Tale, me: Tale, others: dict[Member, Tale], down_s: float, forced_s: float | None
@@ -221,7 +221,7 @@ def test_nobody_takes_over_without_a_promise_nor_with_data_that_may_be_nothing(
         assert me.data.kind not in (Kind.NOTHING, Kind.UNKNOWN)
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=200)
 @given(MINE, ITS, OTHERS, WAITED, WAITED)
 def test_of_a_primary_and_its_replica_that_go_by_the_same_tales_at_most_one_goes_on_without_a_warning(
     me: Tale, its: Tale, others: dict[Member, Tale], waited_s: float, down_s: float

@@ -109,7 +109,7 @@ class Agents(RuleBasedStateMachine):
 class TestAgents(Agents.TestCase):
     """All of it, in any order."""
 
-    settings = settings(max_examples=200, stateful_step_count=30, deadline=None)
+    settings = settings(max_examples=200, stateful_step_count=30)
 
 
 @pytest.mark.parametrize("noted", ["", "nonsense\n", "1e9\n"], ids=["nothing", "nonsense", "a time to come"])

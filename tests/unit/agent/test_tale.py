@@ -6,7 +6,7 @@ import json
 import time
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from valkeyctl.agent.tale import Data, Follower, Kind, Owner, Server, Tale
@@ -43,7 +43,6 @@ _tales = st.builds(
 )
 
 
-@settings(deadline=None)
 @given(_tales)
 def test_a_tale_arrives_as_it_was_told(tale: Tale) -> None:
     assert Tale.decode(tale.encode()) == tale

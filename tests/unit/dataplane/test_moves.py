@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.unit.dataplane.test_properties import advance, finish, layouts, some_of
@@ -45,7 +45,7 @@ def few_pieces() -> Iterator[None]:
         yield
 
 
-OFTEN = settings(max_examples=15, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+OFTEN = settings(max_examples=15)
 
 
 def part_of(data: st.DataObject, what: Steps) -> Steps:

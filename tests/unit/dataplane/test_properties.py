@@ -124,7 +124,7 @@ def mislead(world: World, member: Member, data: st.DataObject) -> None:
         world.settle()
 
 
-@settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large])
+@settings(max_examples=100, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large])
 @given(data=st.data())
 def test_reaches_the_goal_from_anywhere_by_safe_steps(data: st.DataObject) -> None:
     world = World(data.draw(specs()))
@@ -141,7 +141,7 @@ def test_reaches_the_goal_from_anywhere_by_safe_steps(data: st.DataObject) -> No
     assert_at_the_goal(world)
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=100)
 @given(data=st.data())
 def test_reaches_the_goal_through_any_parts_of_plans(data: st.DataObject) -> None:
     """Every round may die anywhere; as long as some round gets something done, the goal comes nearer."""
@@ -159,7 +159,7 @@ def test_reaches_the_goal_through_any_parts_of_plans(data: st.DataObject) -> Non
     assert_at_the_goal(world)
 
 
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=30)
 @given(data=st.data())
 def test_a_formed_instance_gives_no_lost_slot_away(data: st.DataObject) -> None:
     """Without consent, slots whose every copy is gone stay without an owner, and keys elsewhere stay where they are."""
@@ -189,7 +189,7 @@ def test_a_formed_instance_gives_no_lost_slot_away(data: st.DataObject) -> None:
     assert_at_the_goal(world)
 
 
-@settings(max_examples=20, deadline=None)
+@settings(max_examples=20)
 @given(data=st.data())
 def test_keeps_every_copy_when_the_majority_is_lost_for_good(data: st.DataObject) -> None:
     shards = data.draw(st.integers(2, 4))
@@ -210,7 +210,7 @@ def test_keeps_every_copy_when_the_majority_is_lost_for_good(data: st.DataObject
     world.check()
 
 
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=30)
 @given(data=st.data())
 def test_the_best_copies_take_over_where_that_was_declared(data: st.DataObject) -> None:
     """Whether the lost primaries' Pods stay away or come back empty: every copy is kept, and the goal is reached."""

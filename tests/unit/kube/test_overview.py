@@ -412,7 +412,6 @@ def test_a_wrong_option_is_refused(fake: FakeApi, tmp_path: Path, arguments: tup
     assert arguments[0] in done.output
 
 
-@pytest.mark.skipif(not Path("/dev/full").exists(), reason="there is no /dev/full")
 @pytest.mark.parametrize("arguments", [("--help",), (), ("--json",)])
 def test_a_full_disk_is_told_without_a_traceback(fake: FakeApi, tmp_path: Path, arguments: tuple[str, ...]) -> None:
     path = tmp_path / "kubeconfig"

@@ -192,7 +192,7 @@ class Scene:
 
 
 @given(replicas=st.integers(1, 5), first=st.integers(0, 5), wish=st.none() | st.integers(0, 5), stop=st.integers(0, 12))
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=60)
 def test_a_roll_ends_with_every_pod_new_once_and_nothing_lost(
     replicas: int, first: int, wish: int | None, stop: int
 ) -> None:

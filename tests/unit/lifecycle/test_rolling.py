@@ -304,7 +304,7 @@ def scenes(draw: st.DrawFn) -> Scene:
 
 
 @given(made=scenes())
-@settings(max_examples=15, deadline=None)
+@settings(max_examples=15)
 def test_it_ends_with_every_outdated_pod_replaced_once_and_no_other(made: Scene) -> None:
     outdated = sorted(member for member, pod in made.pods.items() if pod.outdated)
     made.roll()
@@ -314,7 +314,7 @@ def test_it_ends_with_every_outdated_pod_replaced_once_and_no_other(made: Scene)
 
 
 @given(made=scenes(), data=st.data())
-@settings(max_examples=15, deadline=None)
+@settings(max_examples=15)
 def test_stopped_anywhere_and_disturbed_it_goes_on(made: Scene, data: st.DataObject) -> None:
     """Between two steps a Pod may be lost, roles may move, and a new template may come."""
     voters = sum(bool(slots) for slots in made.spec.layout)
@@ -342,7 +342,7 @@ def test_stopped_anywhere_and_disturbed_it_goes_on(made: Scene, data: st.DataObj
 
 
 @given(made=scenes(), data=st.data())
-@settings(max_examples=20, deadline=None)
+@settings(max_examples=20)
 def test_whatever_is_wrong_nothing_that_serves_goes(made: Scene, data: st.DataObject) -> None:
     """Any members silent, any Pods away, any links down: what is replaced runs not, or isn't needed."""
     view = made.world.view()

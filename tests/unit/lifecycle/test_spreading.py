@@ -152,7 +152,7 @@ def all_ways(roles: Roles, placement: Placement) -> list[dict[int, int]]:
 
 
 @given(clusters())
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=300)
 def test_no_other_way_is_better(cluster: tuple[Roles, Placement]) -> None:
     roles, placement = cluster
     chosen, ways = spread(roles, placement), all_ways(roles, placement)
@@ -161,7 +161,7 @@ def test_no_other_way_is_better(cluster: tuple[Roles, Placement]) -> None:
 
 
 @given(clusters())
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=100)
 def test_planned_again_at_the_result_nothing_moves(cluster: tuple[Roles, Placement]) -> None:
     roles, placement = cluster
     chosen = spread(roles, placement)
@@ -172,7 +172,7 @@ def test_planned_again_at_the_result_nothing_moves(cluster: tuple[Roles, Placeme
 
 
 @given(clusters())
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=100)
 def test_roles_move_only_where_the_load_gets_better_or_ordinals_demand_it(cluster: tuple[Roles, Placement]) -> None:
     roles, placement = cluster
     if roles.fixed:

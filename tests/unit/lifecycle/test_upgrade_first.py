@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.unit.dataplane.test_properties import some_of
@@ -119,7 +119,7 @@ def up_to_done(made: Scene) -> None:
     assert what == Done()
 
 
-@settings(max_examples=8, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@settings(max_examples=8)
 @given(data=st.data(), before=st.integers(1, 3), replicas=st.integers(0, 1))
 def test_whatever_is_declared_after_an_interruption_the_next_run_ends_it(
     data: st.DataObject, before: int, replicas: int

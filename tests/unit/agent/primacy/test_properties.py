@@ -56,7 +56,7 @@ def strike(world: World, what: str, member: Member, amount: int) -> None:
             wish(world, member)
 
 
-@settings(max_examples=8, deadline=None, suppress_health_check=list(HealthCheck))
+@settings(max_examples=8, suppress_health_check=list(HealthCheck))
 @given(
     members=st.integers(2, 3),
     seed=st.integers(0, 1 << 32),

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.unit.dataplane.sentinel.world import Server, Watch, World, address, member, spec_of
@@ -62,7 +62,7 @@ def worlds(draw: st.DrawFn) -> World:
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestWarning")
-@settings(max_examples=50, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@settings(max_examples=50)
 @given(world=worlds(), data=st.data())
 def test_any_part_of_any_plan_is_safe_and_the_goal_is_reached(world: World, data: st.DataObject) -> None:
     for round_ in range(MOST_ROUNDS):
@@ -98,7 +98,7 @@ def test_any_part_of_any_plan_is_safe_and_the_goal_is_reached(world: World, data
         assert not watch.lost
 
 
-@settings(max_examples=50, deadline=None)
+@settings(max_examples=50)
 @given(world=worlds())
 def test_at_the_goal_there_is_nothing_to_do(world: World) -> None:
     for _ in range(MOST_ROUNDS):
