@@ -1,6 +1,6 @@
 """Which settings each version line of the server has, and which values they take. Generated, do not edit.
 
-Written by `python -m tests.unit.settings.server_table`, which asks the servers themselves. Kinds: `bool`;
+Written by `python -m tests.integration.settings.server_table`, which queries real servers. Kinds: `bool`;
 `int` and `memory` with their lowest and highest value where the server names them; `enum` with its words;
 `text`; `memory-or-percent`; `special` for what has a grammar of its own.
 """

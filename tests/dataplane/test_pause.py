@@ -13,9 +13,9 @@ from tests.dataplane import scenes
 from tests.dataplane.killing import Killer
 from tests.dataplane.test_scale import fill
 from tests.dataplane.writer import Writer
+from tests.integration.lifecycle.test_pausing import prepare, scale, takes_writes, told_agents
+from tests.integration.lifecycle.test_topology import REPLICAS, SHARDS, Scene, running
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.lifecycle.test_pausing import prepare, scale, takes_writes, told_agents
-from tests.unit.lifecycle.test_topology import REPLICAS, SHARDS, Scene, running
 from valkeyctl.dataplane import Member
 from valkeyctl.lifecycle import paused as resting
 from valkeyctl.lifecycle import pausing

@@ -11,9 +11,9 @@ from tests.dataplane import scenes
 from tests.dataplane.killing import Killer
 from tests.dataplane.test_scale import fill
 from tests.dataplane.writer import Writer
+from tests.integration.lifecycle.test_rollout import Stage, prepared, stages
+from tests.integration.lifecycle.test_upgrade_and_scale import NEW, declare_newer, lines
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.lifecycle.test_rollout import Stage, prepared, stages
-from tests.unit.lifecycle.test_upgrade_and_scale import NEW, declare_newer, lines
 from valkeyctl.lifecycle.account import Account
 from valkeyctl.lifecycle.prepare import PrepareProvider
 

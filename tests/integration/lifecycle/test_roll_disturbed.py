@@ -8,9 +8,9 @@ from collections.abc import Iterator
 import pytest
 
 from tests.dataplane import scenes
+from tests.integration.lifecycle.test_rollout import Stage, prepared, stages
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pods_made import PODS
-from tests.unit.lifecycle.test_rollout import Stage, prepared, stages
 from valkeyctl.dataplane import Member, Plan, Spec, View
 from valkeyctl.dataplane.plan_roles import plan_roles
 from valkeyctl.lifecycle import moving_roles, refusals, retreat, rollout

@@ -15,10 +15,10 @@ import valkey
 
 from components import ClusterArgs
 from components.config_files import config_data, start_hash
-from tests.unit.settings.server_table import WHEELS, server
+from tests.dataplane.servers import LINES, binary
 
 CHECKOUT = Path(__file__).resolve().parents[3]
-CLI = server("8.1").parent / "valkey-cli"
+CLI = binary("8.1").parent / "valkey-cli"
 PASSWORDS = {
     "letters": "hunter2",
     "blanks": " a  b ",
@@ -71,7 +71,7 @@ class Pod:
             "VALKEY_DATA": str(self.folder / "data"),
             "VALKEY_SECRET": str(self.secret),
             "VALKEY_RUN": str(self.folder / "run"),
-            "VALKEY_SERVER": str(server(self.line)),
+            "VALKEY_SERVER": str(binary(self.line)),
             "VALKEY_CLI": str(CLI),
             "VALKEY_PORT": str(self.port),
             "VALKEY_BUS_PORT": str(self.port + 10_000),
@@ -141,7 +141,7 @@ class Pod:
         return valkey.Valkey(port=self.port, password=secret, decode_responses=True)  # type: ignore[arg-type]
 
 
-@pytest.fixture(params=sorted(WHEELS))
+@pytest.fixture(params=LINES)
 def line(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 

@@ -16,8 +16,8 @@ import pytest
 
 from tests.dataplane.datasets import Dataset, spec_of
 from tests.dataplane.servers import PORT
+from tests.integration.lifecycle.stateful_sets import StatefulSets
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.lifecycle.stateful_sets import StatefulSets
 from valkeyctl.dataplane import Member
 from valkeyctl.kube import directory, endpoints, watched
 from valkeyctl.lifecycle.dataset import DatasetProvider

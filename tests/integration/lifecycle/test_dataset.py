@@ -12,9 +12,9 @@ import pytest
 
 from tests.dataplane.datasets import NOBODY, Writer
 from tests.dataplane.servers import PORT, READY_S
+from tests.integration.lifecycle.dataset_stage import DECLARED, FIRST, PASSWORD, SECOND, STATUS, THIRD, Stage, staged
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pods_made import PODS, unschedulable
-from tests.unit.lifecycle.dataset_stage import DECLARED, FIRST, PASSWORD, SECOND, STATUS, THIRD, Stage, staged
 from valkeyctl.dataplane import Credentials, DirectDialer, Member
 from valkeyctl.dataplane.replication.model import PATIENCE_S
 from valkeyctl.kube.dataset_look import DatasetLook, look_at

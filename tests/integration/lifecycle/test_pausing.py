@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 import valkey
 
+from tests.integration.lifecycle.test_topology import LEASE, OWNER, REPLICAS, SHARDS, STATUS, Scene, scene
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pods_made import PODS, SETS, pod, workload
-from tests.unit.lifecycle.test_topology import LEASE, OWNER, REPLICAS, SHARDS, STATUS, Scene, scene
 from valkeyctl.dataplane import Member
 from valkeyctl.dataplane.errors import Blocked
 from valkeyctl.dataplane.holding import log_troubles

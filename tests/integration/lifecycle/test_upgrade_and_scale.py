@@ -9,8 +9,8 @@ import pytest
 
 from tests.dataplane import scenes
 from tests.dataplane.writer import Writer
+from tests.integration.lifecycle.test_rollout import GOOD, STATUS, Stage, prepared, stages
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.lifecycle.test_rollout import GOOD, STATUS, Stage, prepared, stages
 from valkeyctl.dataplane import Done, Member, Plan, Spec, View, converge, plan, planned_layout
 from valkeyctl.lifecycle.account import ConvergeFailed
 from valkeyctl.lifecycle.prepare import PrepareProvider

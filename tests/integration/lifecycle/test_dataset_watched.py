@@ -17,10 +17,10 @@ import pytest
 from tests.dataplane.datasets import Writer
 from tests.dataplane.sentinels import HURRY, OPERATOR, SENTINEL_PORT, SentinelServer, fixed_id
 from tests.dataplane.servers import PORT, READY_S, new_address
+from tests.integration.lifecycle.dataset_stage import FIRST, SECOND, STATUS, THIRD, Stage, staged
+from tests.integration.lifecycle.test_dataset_prepared import declared as prepared
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pods_made import PODS, SETS
-from tests.unit.lifecycle.dataset_stage import FIRST, SECOND, STATUS, THIRD, Stage, staged
-from tests.unit.lifecycle.test_dataset_prepared import declared as prepared
 from valkeyctl.dataplane import Member
 from valkeyctl.dataplane.errors import DeadlineExceeded
 from valkeyctl.kube.labels import REVISION_ANNOTATION

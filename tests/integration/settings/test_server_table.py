@@ -12,7 +12,8 @@ from components.owned import DIRECTIVES, owned_reason, owned_table
 from components.server_config import value_problem
 from components.server_settings import DEFAULTS, SETTINGS, START_ONLY
 from components.versions import RELEASES
-from tests.unit.settings.server_table import WHEELS, Table, ask, render, running, server
+from tests.dataplane.servers import LINES, binary
+from tests.integration.settings.server_table import Table, ask, render, running
 from valkeyctl.dataplane.settings import differing, directive
 
 # Old words of the wire, which are understood but not offered here.
@@ -21,10 +22,10 @@ TABLES = {line: Table(SETTINGS[line], START_ONLY[line], DEFAULTS[line]) for line
 
 
 def test_there_is_a_server_for_each_version_line() -> None:
-    assert set(WHEELS) == set(SETTINGS) == set(RELEASES)
+    assert set(LINES) == set(SETTINGS) == set(RELEASES)
 
 
-@pytest.mark.parametrize("line", WHEELS)
+@pytest.mark.parametrize("line", LINES)
 def test_table_is_what_the_server_says(line: str) -> None:
     assert ask(line) == TABLES[line]
 
@@ -34,7 +35,7 @@ def test_file_is_what_its_writer_writes() -> None:
     assert source.read_text() == render(TABLES)
 
 
-@pytest.mark.parametrize("line", WHEELS)
+@pytest.mark.parametrize("line", LINES)
 @pytest.mark.parametrize(
     ("name", "value"),
     [
@@ -55,7 +56,7 @@ def test_what_is_accepted_here_the_server_accepts(line: str, name: str, value: s
     assert complaint(line, directive(name, value), tmp_path) is None
 
 
-@pytest.mark.parametrize("line", WHEELS)
+@pytest.mark.parametrize("line", LINES)
 @pytest.mark.parametrize(
     ("name", "value"),
     [
@@ -77,7 +78,7 @@ def test_what_is_refused_here_the_server_refuses(line: str, name: str, value: st
     assert complaint(line, directive(name, value), tmp_path) is not None
 
 
-@pytest.mark.parametrize("line", WHEELS)
+@pytest.mark.parametrize("line", LINES)
 @pytest.mark.parametrize("persistent", [False, True])
 def test_the_server_accepts_every_line_that_is_written(line: str, persistent: bool, tmp_path: Path) -> None:  # noqa: FBT001
     args = ClusterArgs.model_validate(
@@ -105,7 +106,7 @@ def test_what_is_written_as_owned_is_owned() -> None:
         assert [name for name in owned if not owned_reason(name)] == []
 
 
-@pytest.mark.parametrize("line", WHEELS)
+@pytest.mark.parametrize("line", LINES)
 def test_what_is_applied_live_is_what_a_running_server_takes(line: str) -> None:
     args = ClusterArgs.model_validate({"version": line, "config": {"maxclients": 500, "tcp-backlog": 100}})
     names = {text.split(" ")[0] for text in live_file(args).splitlines() if text and not text.startswith("#")}
@@ -138,12 +139,12 @@ CANONICAL = {
 }
 
 
-@pytest.mark.parametrize("line", WHEELS)
+@pytest.mark.parametrize("line", LINES)
 def test_declared_values_are_what_the_server_tells_after_it_was_told_them(line: str, tmp_path: Path) -> None:
     live = settings_input(
         ClusterArgs.model_validate({"version": line, "config": CANONICAL, "persistence": {"size": "1Gi"}})
     )["live"]
-    with running(server(line), str(tmp_path)) as client:
+    with running(binary(line), str(tmp_path)) as client:
         client.execute_command("CONFIG", "SET", *(word for name in CANONICAL for word in (name, live[name])))
         found = client.config_get(*CANONICAL)
     assert differing({name: live[name] for name in CANONICAL}, found) == {}
@@ -154,7 +155,7 @@ def test_declared_values_are_what_the_server_tells_after_it_was_told_them(line: 
 def complaint(line: str, text: str, folder: Path) -> str | None:
     """What the server says against a configuration; None when it takes all of it."""
     done = subprocess.run(
-        [str(server(line)), "-"],
+        [str(binary(line)), "-"],
         input=f"{text}\nno-such-setting-at-all x\n",
         capture_output=True,
         text=True,

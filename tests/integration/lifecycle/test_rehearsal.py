@@ -10,9 +10,10 @@ from typing import Any
 import pytest
 
 from tests.dataplane.servers import LINES, PORT, Fleet
+from tests.integration.kube.trial_server import real_server
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pods_made import PODS, pod
-from tests.unit.kube.trials_played import TrialNode, ended, real_server
+from tests.unit.kube.trials_played import TrialNode, ended
 from valkeyctl.dataplane import Member, Spec, planned_layout
 from valkeyctl.lifecycle.prepare import PrepareProvider
 from valkeyctl.lifecycle.rehearsal import SettingRefused

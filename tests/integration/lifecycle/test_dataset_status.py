@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+from tests.integration.lifecycle.dataset_stage import FIRST, PASSWORD, SECOND, SLICES, THIRD, Stage, staged
+from tests.integration.lifecycle.test_dataset_watched import Sentinels, sentinel, watched
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pods_made import PODS, SETS, Object, waiting
-from tests.unit.lifecycle.dataset_stage import FIRST, PASSWORD, SECOND, SLICES, THIRD, Stage, staged
-from tests.unit.lifecycle.test_dataset_watched import Sentinels, sentinel, watched
 from valkeyctl.cli import app
 from valkeyctl.kube.access import connect
 from valkeyctl.kube.overview import Overview, find_instances, overview

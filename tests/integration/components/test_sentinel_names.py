@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.components.test_sentinel_script import (
+from tests.integration.components.test_sentinel_script import (
     DEADLINE_S,
     HOST,
     LINES,

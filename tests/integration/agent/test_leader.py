@@ -14,8 +14,7 @@ import pytest
 
 from tests.dataplane.scenes import assert_ready, fail_over, look, run
 from tests.dataplane.servers import NODE_TIMEOUT_MS
-from tests.unit.agent.leading import DECLARED, LEASE, OWNER, PASSWORD, STATUS, Agent, PodFleet, Scene, eventually
-from tests.unit.kube.conftest import fake  # noqa: F401 - a fixture
+from tests.integration.agent.leading import DECLARED, LEASE, OWNER, PASSWORD, STATUS, Agent, PodFleet, Scene, eventually
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pods_made import PODS, pod
 from valkeyctl.agent import heal
@@ -34,7 +33,7 @@ ME, REPLICA = Member(0, 0), Member(1, 1)
 
 
 @pytest.fixture
-def scene(fake: FakeApi) -> Iterator[Scene]:  # noqa: F811
+def scene(fake: FakeApi) -> Iterator[Scene]:
     with PodFleet(SPEC, "9.1", password=PASSWORD) as fleet:
         fleet.start()
         made = Scene(fake, fleet)

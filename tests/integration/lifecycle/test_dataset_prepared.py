@@ -13,10 +13,10 @@ import valkey
 
 from tests.dataplane.datasets import Writer
 from tests.dataplane.servers import PORT
+from tests.integration.lifecycle.dataset_stage import DECLARED, FIRST, PASSWORD, SECOND, STATUS, THIRD, Stage, staged
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pods_made import SETS
 from tests.unit.kube.test_objects import owned
-from tests.unit.lifecycle.dataset_stage import DECLARED, FIRST, PASSWORD, SECOND, STATUS, THIRD, Stage, staged
 from valkeyctl.dataplane import Endpoint, Member
 from valkeyctl.dataplane.errors import Blocked
 from valkeyctl.kube.access import connect

@@ -14,9 +14,9 @@ import pytest
 from tests.dataplane.scenes import fail_over
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from tests.dataplane.writer import Writer
+from tests.integration.lifecycle.stateful_sets import StatefulSets
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pods_made import PODS, SETS, unschedulable, workload
-from tests.unit.lifecycle.stateful_sets import StatefulSets
 from valkeyctl.dataplane import Member, Spec, planned_layout
 from valkeyctl.dataplane.errors import Interrupted
 from valkeyctl.dataplane.knowledge import Knowledge

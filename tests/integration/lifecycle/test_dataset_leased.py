@@ -11,9 +11,9 @@ from valkey.exceptions import ConnectionError as ValkeyConnectionError
 from tests.dataplane.background import Background
 from tests.dataplane.datasets import NOBODY, Writer
 from tests.dataplane.servers import PORT
+from tests.integration.lifecycle.dataset_stage import FIRST, SECOND, THIRD, Stage, staged
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pods_made import unschedulable
-from tests.unit.lifecycle.dataset_stage import FIRST, SECOND, THIRD, Stage, staged
 from valkeyctl.dataplane import Member
 from valkeyctl.kube.access import connect
 from valkeyctl.kube.primary_lease import (

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 import pytest
 
 from tests.dataplane.test_weigh import fill
+from tests.integration.lifecycle.test_rollout import STATUS, Stage, stages
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.lifecycle.test_rollout import STATUS, Stage, stages
 from valkeyctl.dataplane import Member, room_check
 from valkeyctl.dataplane.errors import Blocked
 from valkeyctl.kube.access import connect, path_of

@@ -13,15 +13,14 @@ import pytest
 import valkey
 
 from components.sentinel_files import config_data, sentinel_id
-from tests.unit.settings.server_table import WHEELS, server
+from tests.dataplane.servers import LINES, binary
 from valkeyctl.dataplane.sentinel.rights import OPERATOR, SENTINEL, SENTINELS_AT_SERVERS
 
-CLI = server("8.1").parent / "valkey-cli"
+CLI = binary("8.1").parent / "valkey-cli"
 ALL, CLIENTS, OPERATORS = "all", "asks", "op\"er\\ator $(id) 'x' %s"
 DEADLINE_S = 30.0
 NAME = "data.sessions"
 HOST = "sessions-s0-{}.sessions-headless.data.svc"
-LINES = sorted(WHEELS)
 
 
 class SentinelPod:
@@ -78,7 +77,7 @@ class SentinelPod:
         with (self.folder / "log").open("ab") as log:
             self.process = subprocess.Popen(
                 [*self.wrapping, "sh", str(self.folder / "config" / "sentinel.sh")],
-                env=self.environment(str(server(self.line))),
+                env=self.environment(str(binary(self.line))),
                 stdout=log,
                 stderr=log,
             )
@@ -332,7 +331,7 @@ def data_server(folder: Path, line: str, address: str, primary: str, host: str =
         **({"replicaof": f"{primary} {PORT}"} if primary else {}),
     }
     (folder / "conf").write_text("".join(f"{name} {value}\n" for name, value in settings.items()))
-    return subprocess.Popen([str(server(line)), str(folder / "conf")], stdout=subprocess.DEVNULL)
+    return subprocess.Popen([str(binary(line)), str(folder / "conf")], stdout=subprocess.DEVNULL)
 
 
 def _as_default(address: str) -> valkey.Valkey:
