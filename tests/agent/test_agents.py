@@ -9,6 +9,8 @@ import subprocess
 import time
 from pathlib import Path
 
+import pytest
+
 from tests.agent import scenes
 from tests.agent.pods import CHECKOUT, Pods, eventually
 from tests.dataplane.scenes import key_in
@@ -32,6 +34,7 @@ def test_an_agent_that_ends_leaves_its_server_alone() -> None:
         assert _run_id(pods.ask(ONE, "INFO", "server")) == _run_id(before)
 
 
+@pytest.mark.core
 def test_a_server_that_died_beside_a_dead_agent_waits_for_the_next_agent() -> None:
     """And doesn't start before: its replica takes over by the servers' own election meanwhile."""
     with Pods(SPEC, "9.1") as pods:

@@ -11,6 +11,7 @@ import pytest
 from tests.agent import scenes
 from tests.agent.pods import Pods, eventually
 from tests.agent.test_all_start_again import LOG, PRIMARY, REPLICA, SPEC, written
+from tests.core import core_on
 from valkeyctl.dataplane import Member
 
 DAMAGED = b"this is no log\n"
@@ -40,6 +41,7 @@ def test_it_gets_a_copy_and_its_data_is_set_aside(line: str, which: Member, stop
         assert any(part.read_bytes() == DAMAGED for part in aside.glob("appendonlydir/*.incr.aof"))
 
 
+@core_on("9.1")
 def test_the_only_copy_stays_where_it_is(line: str) -> None:
     """Whoever mends it, or gives its server more memory, has it back."""
     with Pods(replace(SPEC, formed=False), line, LOG) as pods:

@@ -22,6 +22,7 @@ from tests.agent.dataset_pods import (
 )
 from tests.agent.pods import NAMESPACE
 from tests.agent.test_handover import hook
+from tests.core import core_on
 from tests.dataplane.servers import PORT
 from valkeyctl.kube.declared_dataset import DeclaredDataset
 from valkeyctl.kube.primary_lease import appoint, give_up, wish_for
@@ -43,6 +44,7 @@ def form(pods: DatasetPods) -> dict[str, str]:
     return pods.fill()
 
 
+@core_on("9.1")
 def test_forms_and_follows_a_wish_with_its_endpoints_labels_and_clients(line: str) -> None:
     with pods_of(line, BY_LEASE) as pods:
         keys = form(pods)
@@ -62,6 +64,7 @@ def test_forms_and_follows_a_wish_with_its_endpoints_labels_and_clients(line: st
         assert pods.held_by(THIRD, keys)
 
 
+@core_on("9.1")
 def test_after_kill_9_clients_are_led_to_a_replica_with_all_data(line: str) -> None:
     with pods_of(line, BY_LEASE) as pods:
         keys = form(pods)
@@ -110,6 +113,7 @@ def test_without_the_last_primarys_disk_the_others_go_on_as_soon_as_a_person_say
         assert pods.held_by(FIRST, keys)
 
 
+@pytest.mark.core
 def test_all_pods_at_once_with_their_disks() -> None:
     with pods_of("9.1", replace(BY_LEASE, persistent=True), **LOG) as pods:
         keys = form(pods)
@@ -134,6 +138,7 @@ def test_a_replica_that_is_promoted_by_hand_is_put_back() -> None:
         assert pods.held_by(SECOND, keys)
 
 
+@pytest.mark.core
 def test_a_primary_that_is_about_to_stop_hands_over() -> None:
     with pods_of("9.1", BY_LEASE) as pods:
         keys = form(pods)

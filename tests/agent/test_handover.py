@@ -6,6 +6,8 @@ import subprocess
 import threading
 import time
 
+import pytest
+
 from tests.agent import scenes
 from tests.agent.pods import CHECKOUT, NODE_TIMEOUT_MS, Pod, Pods, eventually
 from tests.agent.writer import Writer
@@ -33,6 +35,7 @@ def epoch(pods: Pods) -> str:
     return next(line for line in str(pods.ask(OTHER, "CLUSTER", "INFO")).splitlines() if "current_epoch" in line)
 
 
+@pytest.mark.core
 def test_hands_over_and_stops_with_nothing_lost() -> None:
     with Pods(SPEC, "8.1") as pods:
         scenes.formed(pods)

@@ -6,6 +6,7 @@ import time
 
 from tests.agent import scenes
 from tests.agent.pods import Pods, eventually
+from tests.core import core_on
 from tests.dataplane.scenes import key_in
 from valkeyctl.dataplane import Member
 
@@ -15,6 +16,7 @@ HOLDS_S = 4.0
 """Longer than a server needs to start, to look for the others, and to take writes."""
 
 
+@core_on("9.1")
 def test_it_waits_for_the_one_that_replaced_it(line: str) -> None:
     """Everything was down, and of those who know better only the heir's agent is back so far."""
     with Pods(SPEC, line, {"save": "3600 1"}) as pods:

@@ -9,6 +9,7 @@ import pytest
 from tests.agent import scenes
 from tests.agent.pods import NODE_TIMEOUT_MS, Pods, eventually
 from tests.agent.writer import Writer
+from tests.core import core_on
 from tests.dataplane import scenes as dataplane
 from valkeyctl.dataplane import Member
 
@@ -39,6 +40,7 @@ def test_primary(line: str, settings: dict[str, str]) -> None:
         assert writer.gap_s < GAP_S, pods.logs()
 
 
+@core_on("9.1")
 @pytest.mark.parametrize("shards", [(0, 1), (0, 1, 2)], ids=["two", "all"])
 def test_primaries(line: str, shards: tuple[int, ...]) -> None:
     """Most of them, or all, at once: no majority can vote, and their agents vouch for them."""
@@ -83,6 +85,7 @@ def test_a_primary_that_comes_back_never_wins_its_slots_from_who_took_over(line:
         assert scenes.is_primary(pods, Member(other, 0))
 
 
+@core_on("9.1")
 @pytest.mark.parametrize("settings", [SNAPSHOTS, LOG], ids=["snapshots", "log"])
 def test_all_servers(line: str, settings: dict[str, str]) -> None:
     """All at once: nobody's memory is left, and each shard goes on from the best that is on a disk."""
@@ -121,6 +124,7 @@ def test_a_replica_that_fell_behind_leaves_it_to_the_log(line: str) -> None:
         assert scenes.held_by(pods, primary, keys), pods.logs()
 
 
+@core_on("8.1")
 def test_replica(line: str) -> None:
     """A replica starts again at once, and nothing else happens."""
     with Pods(SPEC, line) as pods:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import time
 
+import pytest
+
 from tests.agent import scenes
 from tests.agent.dataset_pods import FIRST, SECOND, THIRD, DatasetPods, pods_of
 from tests.agent.dataset_sentinels import watched
@@ -46,6 +48,7 @@ def test_in_a_cluster() -> None:
         assert unready_until_promoted(pods, Member(0, 1)) == set()
 
 
+@pytest.mark.core
 def test_where_a_lease_decides() -> None:
     with pods_of(NEWEST, BY_LEASE) as pods:
         form(pods)

@@ -12,6 +12,7 @@ import valkey
 
 from components.versions import image_of
 from tests.agent.sync_scene import NAMESPACE, PACE, Place, Scene, eventually
+from tests.core import core_on
 from tests.dataplane.servers import LINES, PORT
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent import render
@@ -39,6 +40,7 @@ def scene(fake: FakeApi, tmp_path: Path, line: str) -> Iterator[Scene]:
         yield made
 
 
+@core_on("9.1")
 def test_a_changed_setting_is_live_and_in_the_file_and_a_removed_one_goes_back_to_its_default(scene: Scene) -> None:
     scene.start({POLICY: "allkeys-lru", "slowlog-max-len": "77"})
     place = scene.place
@@ -65,6 +67,7 @@ def test_a_removed_setting_goes_back_to_its_default_whatever_the_image_tells(sce
     assert "isn't known" not in scene.logs
 
 
+@core_on("9.1")
 def test_what_the_server_refuses_is_reported_in_its_words_and_nothing_of_it_is_in_effect(scene: Scene) -> None:
     scene.start({POLICY: "allkeys-lru"})
     place = scene.place
@@ -84,6 +87,7 @@ def test_what_the_server_refuses_is_reported_in_its_words_and_nothing_of_it_is_i
     assert len(scene.events()) == 1, "said once"
 
 
+@core_on("9.1")
 def test_what_was_changed_by_hand_is_set_back(scene: Scene) -> None:
     scene.start({POLICY: "allkeys-lru"})
     eventually(lambda: "has the declared settings" in scene.logs)
@@ -202,6 +206,7 @@ def test_an_emptied_configmap_or_secret_changes_nothing(scene: Scene) -> None:
     assert scene.place.serves()
 
 
+@core_on("9.1")
 @pytest.mark.parametrize("second", [b"second", b" \"\\x'\n\xff\x00 "], ids=["letters", "any bytes"])
 def test_a_changed_password_is_taken_under_load_and_nobody_is_locked_out(
     fake: FakeApi, tmp_path: Path, line: str, second: bytes

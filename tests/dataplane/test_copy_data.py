@@ -81,6 +81,7 @@ def check(target: valkey.Valkey | valkey.ValkeyCluster, expires: float) -> None:
     assert target.get("gone") is None
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("single", ["9.1"], indirect=True)
 def test_from_a_cluster_to_one_dataset(single: Server, tmp_path: Path) -> None:
     with formed("8.1") as fleet:

@@ -42,6 +42,7 @@ def await_known(fleet: Fleet, member: Member, node_id: str) -> None:
         time.sleep(0.02)
 
 
+@pytest.mark.core
 def test_the_node_table_of_a_killed_server_is_what_it_told(line: str) -> None:
     with Fleet(SPEC, line) as fleet:
         view = run_fresh(fleet)
@@ -65,6 +66,7 @@ def test_the_node_table_of_a_killed_server_is_what_it_told(line: str) -> None:
             }
 
 
+@pytest.mark.core
 def test_a_snapshot_has_a_place_in_the_stream_that_its_copy_has_too(line: str) -> None:
     with Fleet(SPEC, line) as fleet:
         view = run_fresh(fleet)
@@ -110,6 +112,7 @@ def test_offsets_go_on_counting_from_run_to_run_of_a_primary_with_snapshots(line
         assert all(earlier < later for (_, earlier), (_, later) in pairwise(places))
 
 
+@pytest.mark.core
 def test_a_log_is_read_where_the_server_loads_one(line: str) -> None:
     with Fleet(SPEC, line, LOGGED) as fleet:
         view = run_fresh(fleet)

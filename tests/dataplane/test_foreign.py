@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import BUS_PORT, NODE_TIMEOUT_MS, PORT, Fleet
 from valkeyctl.dataplane import Member, errors
@@ -26,6 +27,7 @@ def await_text(fleet: Fleet, member: Member, text: str) -> None:
         time.sleep(0.05)
 
 
+@core_on("9.1")
 def test_refuses_a_cluster_that_another_one_was_joined_with(line: str) -> None:
     with Fleet(SPEC, line) as fleet, other_cluster(line) as other:
         fleet.start()

@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from valkeyctl.dataplane import COMMANDS_NEEDED, COMMANDS_NEEDED_SINCE_9, Credentials, Member, Role, Spec, parse_layout
@@ -35,6 +36,7 @@ def test_primaries_have_distinct_epochs(line: str) -> None:
         assert min(epochs) > 0
 
 
+@core_on("8.1")
 def test_meets_an_explicit_layout_to_the_slot(line: str) -> None:
     layout = parse_layout({0: "0-99,16000-16383", 1: "100-9999", 2: "10000-15999"})
     with Fleet(Spec("t", 3, 1, layout, explicit=True), line) as fleet:
@@ -70,6 +72,7 @@ def test_puts_back_a_timeout_that_a_dead_run_left_short(line: str) -> None:
         assert timeout == ["cluster-node-timeout", str(NODE_TIMEOUT_MS)]
 
 
+@core_on("8.1")
 def test_leaves_alone_what_is_right(line: str) -> None:
     with Fleet(scenes.spec_of(3, 1), line) as fleet:
         fleet.start()
@@ -98,6 +101,7 @@ def rights_needed(line: str) -> list[str]:
     return [*COMMANDS_NEEDED, *(COMMANDS_NEEDED_SINCE_9 if line == "9.1" else ())]
 
 
+@core_on("9.1")
 def test_needs_no_other_rights_than_those_listed(line: str) -> None:
     """Forming and repairing as a user who has just these; nothing is refused (report C5)."""
     spec = scenes.spec_of(3, 1, node_timeout_ms=15000)
@@ -131,6 +135,7 @@ def test_a_missing_right_is_told_by_name(line: str) -> None:
         assert "Grant the user the right" in error.remedy
 
 
+@core_on("9.1")
 def test_forms_with_a_password_and_never_tells_it(line: str) -> None:
     secret = 'p"a ss\\w0rd'  # noqa: S105
     with Fleet(scenes.spec_of(3, 1), line, password=secret) as fleet:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from valkeyctl.dataplane import Member, View, errors
@@ -62,6 +63,7 @@ def test_completes_what_was_interrupted_between_rounds(line: str, rounds: int) -
         assert fleet.ids() == ids
 
 
+@core_on("9.1")
 def test_completes_nodes_that_know_different_parts(line: str) -> None:
     """Two halves that have met only among themselves, slots assigned in one, a replica attached in the other."""
     with Fleet(SPEC, line) as fleet:

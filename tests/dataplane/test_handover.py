@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 import valkey
 
+from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.follower import writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
@@ -30,6 +31,7 @@ def handed_over(shard: int) -> str:
     return f"s{shard}-1: take the primary's role over from s{shard}-0"
 
 
+@core_on("9.1")
 def test_roles_move_under_a_writer_and_nothing_acknowledged_is_lost(line: str) -> None:
     with Fleet(SPEC, line) as fleet:
         scenes.run_fresh(fleet)
@@ -166,6 +168,7 @@ def test_a_frozen_replica_takes_nothing_over_and_the_others_do(line: str) -> Non
         assert roles(scenes.run(fleet, WANTED)) == {0: 1, 1: 1, 2: 1}
 
 
+@core_on("8.1")
 def test_primaries_retreat_before_members_go_and_these_are_forgotten(line: str) -> None:
     wide = scenes.spec_of(3, 2, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
     with Fleet(wide, line) as fleet:

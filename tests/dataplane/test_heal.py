@@ -7,6 +7,7 @@ import time
 
 import pytest
 
+from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from valkeyctl.dataplane import Member, Phase, Spec, View, errors, report
@@ -24,6 +25,7 @@ def formed(fleet: Fleet) -> tuple[View, dict[str, str]]:
     return view, keys
 
 
+@core_on("9.1")
 def test_keeps_the_roles_after_a_failover(line: str) -> None:
     """Ordinal 1 stays primary (report C7)."""
     with Fleet(SPEC, line) as fleet:
@@ -38,6 +40,7 @@ def test_keeps_the_roles_after_a_failover(line: str) -> None:
         assert scenes.read(fleet, list(keys)) == keys
 
 
+@core_on("9.1")
 def test_awaits_a_failover_and_attaches_the_empty_successor(line: str) -> None:
     """A primary's Pod comes back empty under a new id while the others elect its replica (reports C6, C15)."""
     with Fleet(SPEC, line) as fleet:
@@ -62,6 +65,7 @@ def test_attaches_a_replica_to_its_own_shards_primary(line: str) -> None:
         assert scenes.read(fleet, list(keys)) == keys
 
 
+@core_on("8.1")
 def test_attaches_a_replica_that_was_reset_by_hand(line: str) -> None:
     with Fleet(SPEC, line) as fleet:
         _, keys = formed(fleet)
@@ -161,6 +165,7 @@ def test_forgets_an_entry_of_a_node_that_is_gone(line: str) -> None:
             assert gone not in str(fleet.ask(member, "CLUSTER", "NODES"))
 
 
+@core_on("9.1")
 def test_members_find_each_other_after_all_changed_their_addresses(line: str) -> None:
     """Every Pod restarts with its data under a new address: same ids, same roles, keys kept (report C1)."""
     with Fleet(SPEC, line, {"appendonly": "yes", "appendfsync": "always"}) as fleet:
@@ -194,6 +199,7 @@ def test_never_meets_an_address_that_now_belongs_to_another(line: str) -> None:
         assert not any(node in str(other.ask(m, "CLUSTER", "NODES")) for node in ours for m in other.directory())
 
 
+@core_on("9.1")
 def test_asks_for_consent_before_lost_slots_go_to_an_empty_node(line: str) -> None:
     """A shard of a formed instance has lost every copy: nothing is given away until a person agrees."""
     spec = scenes.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
@@ -268,6 +274,7 @@ def test_one_broken_shard_keeps_no_other_from_being_repaired(line: str) -> None:
         assert found.primaries == {f"s{shard}": f"t-s{shard}-0" for shard in (1, 2, 3)}
 
 
+@core_on("9.1")
 def test_closes_slots_that_were_left_open_without_moving_a_key(line: str) -> None:
     """On the primaries and on their replicas (reports C4, C18)."""
     with Fleet(SPEC, line) as fleet:
@@ -311,6 +318,7 @@ def await_open(fleet: Fleet, member: Member) -> None:
         time.sleep(0.05)
 
 
+@core_on("8.1")
 def test_finishes_a_half_moved_slot_and_brings_it_home(line: str) -> None:
     with Fleet(SPEC, line) as fleet:
         before, _ = formed(fleet)

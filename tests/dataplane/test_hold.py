@@ -9,6 +9,7 @@ from contextlib import suppress
 
 import valkey
 
+from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import Fleet
 from valkeyctl.dataplane import Credentials, Member, Spec, View, converge
@@ -97,6 +98,7 @@ def keys(fleet: Fleet) -> Mapping[Member, int]:
     return {member: int(str(fleet.ask(member, "DBSIZE"))) for member in fleet.spec.members}
 
 
+@core_on("9.1")
 def test_every_copy_has_all_that_was_acknowledged_when_all_stop_at_once(line: str) -> None:
     with Fleet(SPEC, line, LOG) as fleet:
         fleet.start()

@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 import valkey
 
+from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.background import Background
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
@@ -87,6 +88,7 @@ class Asking(Background):
                 time.sleep(0.005)
 
 
+@core_on("9.1")
 def test_who_leaves_sends_clients_on_before_it_knows_nobody_any_more(line: str) -> None:
     """Afterwards it answers CLUSTERDOWN, for which libraries wait a while, or which they hand to the application."""
     with Fleet(THREE, line) as fleet:

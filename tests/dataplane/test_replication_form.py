@@ -6,6 +6,7 @@ from contextlib import suppress
 
 import pytest
 
+from tests.core import core_on
 from tests.dataplane import datasets
 from tests.dataplane.datasets import FIRST, SECOND, THIRD, Dataset, spec_of
 from tests.dataplane.scenes import Told
@@ -17,6 +18,7 @@ from valkeyctl.dataplane.replication.report import report
 from valkeyctl.dataplane.replication.steps import Announce, HandOver, Promote
 
 
+@core_on("9.1")
 @pytest.mark.parametrize("replicas", [0, 1, 2])
 def test_members_that_follow_nobody_become_a_primary_and_its_replicas(line: str, replicas: int) -> None:
     with Dataset(spec_of(replicas), line) as dataset:
@@ -54,6 +56,7 @@ def test_a_run_that_stopped_after_any_step_is_gone_on_with(line: str) -> None:
         assert steps > 3
 
 
+@core_on("9.1")
 def test_members_come_and_go_and_the_role_leaves_before_who_has_it(line: str) -> None:
     with Dataset(spec_of(0), line) as dataset:
         datasets.run_fresh(dataset)
@@ -69,6 +72,7 @@ def test_members_come_and_go_and_the_role_leaves_before_who_has_it(line: str) ->
         assert datasets.what_next(dataset) == Done()
 
 
+@core_on("9.1")
 def test_the_commands_named_are_enough(line: str) -> None:
     """A user with these rights alone forms a dataset and hands the role over; no server has refused it anything."""
     login = Credentials("operator", "secret")

@@ -15,6 +15,7 @@ from valkeyctl.dataplane.replication.view import Handover
 from valkeyctl.dataplane.rounds import Round
 
 
+@pytest.mark.core
 def test_the_role_goes_to_who_is_wished_for_and_no_acknowledged_write_is_lost(line: str) -> None:
     with Dataset(spec_of(2), line) as dataset:
         datasets.run_fresh(dataset)

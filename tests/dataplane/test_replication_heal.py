@@ -10,6 +10,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.core import core_on
 from tests.dataplane import datasets
 from tests.dataplane.datasets import FIRST, SECOND, THIRD, Dataset, Writer, spec_of
 from tests.dataplane.scenes import Told
@@ -23,6 +24,7 @@ SNAPSHOTS = {"save": "3600 1000000"}
 LOG = {"appendonly": "yes", "appendfsync": "always"}
 
 
+@core_on("9.1")
 def test_when_the_primary_is_killed_every_write_that_a_replica_acknowledged_is_kept(line: str) -> None:
     with Dataset(spec_of(2), line) as dataset:
         datasets.run_fresh(dataset)
@@ -51,6 +53,7 @@ def test_a_primary_that_comes_back_with_its_log_is_not_ahead_of_who_followed_it_
         assert all(dataset.holds(member, keys) for member in dataset.spec.members)
 
 
+@pytest.mark.core
 def test_who_is_behind_is_not_promoted() -> None:
     with Dataset(spec_of(2), NEWEST) as dataset:
         datasets.run_fresh(dataset)
@@ -96,6 +99,7 @@ def test_all_come_back_from_their_disks_with_all_that_the_primary_had(
         assert all(dataset.holds(member, keys) for member in dataset.spec.members)
 
 
+@pytest.mark.core
 def test_empty_disks_of_a_dataset_that_had_keys_need_a_persons_consent() -> None:
     with Dataset(spec_of(1), NEWEST) as dataset:
         datasets.run_fresh(dataset)
@@ -123,6 +127,7 @@ def test_an_empty_server_that_started_as_primary_steps_back_for_who_has_the_data
         assert dataset.holds(FIRST, keys)
 
 
+@core_on("9.1")
 def test_a_replica_promoted_by_hand_is_attached_again_and_it_is_told_what_that_drops(line: str) -> None:
     with Dataset(spec_of(2), line) as dataset:
         datasets.run_fresh(dataset)

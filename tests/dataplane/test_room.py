@@ -10,6 +10,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.dataplane.test_weigh import fill
@@ -58,6 +59,7 @@ def keys(fleet: Fleet) -> int:
     return sum(int(str(fleet.ask(member, "DBSIZE"))) for member in FOUR.members)
 
 
+@core_on("9.1")
 def test_what_would_stop_writes_is_refused_before_a_slot_moves(line: str) -> None:
     with filled(line, 0.85) as fleet:
         before, count = scenes.layout_of(scenes.look(fleet)), keys(fleet)

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.follower import Written, writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
@@ -103,6 +104,7 @@ def fill(fleet: Fleet, count: int = 60) -> dict[str, str]:
     return keys
 
 
+@pytest.mark.core
 @ways
 @pytest.mark.parametrize("more", [4, 6])
 def test_scales_out_and_in_under_a_writer(line: str, method: str, more: int) -> None:
@@ -255,6 +257,7 @@ def test_replicas_come_and_go_though_each_step_is_interrupted(line: str) -> None
         assert_kept(fleet, written, keys)
 
 
+@pytest.mark.core
 def test_a_key_that_is_on_both_sides_keeps_the_value_of_its_owner() -> None:
     """A send that broke off: the taker has an older copy of a key that the owner has served since."""
     first = declared(3)
@@ -299,6 +302,7 @@ def test_keys_of_a_slot_that_its_holder_does_not_own_are_left_to_a_person() -> N
         assert f"it holds keys of 1 slots that it doesn't own, the first of them {slot}" in str(error)
 
 
+@pytest.mark.core
 @ways
 def test_large_keys_expiries_and_functions_come_along(line: str, method: str) -> None:
     first = replace(declared(3), node_timeout_ms=5000)
@@ -446,7 +450,7 @@ def test_nobody_gives_slots_to_who_cant_be_given_functions(line: str, method: st
         assert fleet.ask(Member(3, 0), "FUNCTION", "LIST") != []
 
 
-@pytest.mark.parametrize("line", ["8.1", "9.1"])
+@core_on("9.1")
 def test_members_that_leave_are_forgotten_with_their_replicas_and_replicate_nobody(line: str) -> None:
     first = declared(4, 1)
     with Fleet(first, line) as fleet:

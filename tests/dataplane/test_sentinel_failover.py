@@ -10,6 +10,7 @@ from typing import Self
 import pytest
 import valkey
 
+from tests.core import core_on
 from tests.dataplane.background import Background
 from tests.dataplane.scenes import Told
 from tests.dataplane.sentinels import APPLICATION, Dataset
@@ -67,6 +68,7 @@ def dataset(line: str) -> Dataset:
     return Dataset(line)
 
 
+@core_on("9.1")
 def test_a_failover_is_left_to_the_sentinels(dataset: Dataset) -> None:
     with dataset:
         dataset.start()
@@ -111,6 +113,7 @@ def test_in_a_failover_their_word_is_for_whom_they_have_promoted(dataset: Datase
         assert word == Word(decides=True, primary=promoted)
 
 
+@core_on("8.1")
 def test_the_role_is_handed_over_under_a_writer(dataset: Dataset) -> None:
     with dataset:
         dataset.start()

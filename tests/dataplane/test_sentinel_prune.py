@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.core import core_on
 from tests.dataplane.scenes import Told
 from tests.dataplane.sentinels import NAME, Dataset, fixed_id, resized
 from valkeyctl.dataplane import Member
@@ -17,6 +18,7 @@ def dataset(line: str) -> Dataset:
     return Dataset(line, members=2)
 
 
+@core_on("9.1")
 def test_a_stale_replica_and_a_replaced_sentinel_are_forgotten(dataset: Dataset) -> None:
     with dataset:
         dataset.start(sentinels=2)

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.core import core_on
 from tests.dataplane.scenes import Told
 from tests.dataplane.sentinels import NAME, PARAMETERS, WATCHER, Dataset
 from valkeyctl.dataplane import Member
@@ -19,6 +20,7 @@ def dataset(line: str) -> Dataset:
     return Dataset(line)
 
 
+@core_on("9.1")
 @pytest.mark.parametrize("names", [False, True], ids=["addresses", "names"])
 def test_form_from_nothing_then_change_nothing_then_what_is_declared(line: str, *, names: bool) -> None:
     with Dataset(line, names=names) as dataset:
@@ -40,6 +42,7 @@ def test_form_from_nothing_then_change_nothing_then_what_is_declared(line: str, 
         dataset.assert_as_declared(changed, FIRST)
 
 
+@core_on("9.1")
 def test_what_was_done_by_hand_is_put_right(dataset: Dataset) -> None:
     with dataset:
         dataset.start()

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import LINES, NODE_TIMEOUT_MS, Fleet
 from valkeyctl.dataplane import Member, Phase, Plan, Spec, Steps, View, converge, errors, plan, report
@@ -14,7 +15,7 @@ from valkeyctl.dataplane.steps import TakeOver
 SPEC = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
 
 
-@pytest.mark.parametrize("line", LINES)
+@core_on("9.1")
 def test_copies_take_over_when_declared_and_the_lost_come_back_as_replicas(line: str) -> None:
     with Fleet(SPEC, line) as fleet:
         view = scenes.run_fresh(fleet)

@@ -16,6 +16,8 @@ from tests.dataplane.servers import new_address
 from valkeyctl.dataplane import Credentials, DirectDialer, Endpoint, Member, errors
 from valkeyctl.dataplane.tls import Certificates
 
+pytestmark = pytest.mark.core
+
 PORT = 7579
 NAME = "t-s0-0.t-headless.test.svc"
 

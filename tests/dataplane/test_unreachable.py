@@ -11,6 +11,7 @@ from contextlib import contextmanager
 import pytest
 import valkey
 
+from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet, new_address
 from valkeyctl.dataplane import (
@@ -94,6 +95,7 @@ def outcome_of(endpoint: Endpoint, *, password: str | None = None) -> Unreachabl
     return outcome
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("answer", "why", "text"),
     [
@@ -221,6 +223,7 @@ def test_a_frozen_primary_is_taken_over_from_and_taken_back(line: str) -> None:
         assert scenes.read(fleet, list(keys)) == keys
 
 
+@core_on("9.1")
 def test_a_wrong_password_needs_a_person(line: str) -> None:
     with Fleet(SPEC, line, password="right") as fleet:  # noqa: S106
         fleet.start()

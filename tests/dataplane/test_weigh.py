@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from valkeyctl.dataplane import (
@@ -54,6 +55,7 @@ def assert_about(size: float, count: int) -> None:
     assert LEAST * count * len(VALUE) < size < MOST * count * len(VALUE)
 
 
+@core_on("9.1")
 def test_keys_are_counted_and_bytes_are_about_right(line: str) -> None:
     with Fleet(THREE, line) as fleet:
         scenes.run_fresh(fleet)

@@ -10,6 +10,7 @@ import valkey
 
 from tests.agent.dataset_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, DatasetPods, eventually, hand_over, pods_of
 from tests.agent.pods import NAMESPACE
+from tests.core import core_on
 from tests.dataplane.servers import PORT
 from valkeyctl.dataplane.errors import DeadlineExceeded
 from valkeyctl.dataplane.replication.model import PATIENCE_S
@@ -41,6 +42,7 @@ def test_comes_up_read_only_until_up_says_who_is_the_primary(line: str) -> None:
         eventually(lambda: [pods.label(m) for m in ALL] == ["primary", "replica", "replica"], pods)
 
 
+@core_on("9.1")
 def test_after_kill_9_of_the_primary_one_with_all_data_takes_writes_again(line: str) -> None:
     with pods_of(line, TWO_REPLICAS) as pods:
         pods.start()
@@ -151,6 +153,7 @@ def test_a_label_and_endpoints_that_somebody_took_away_come_back(line: str) -> N
         eventually(lambda: pods.settled(FIRST), pods, 90)
 
 
+@core_on("8.1")
 def test_a_primary_that_is_to_stop_hands_over_first(line: str) -> None:
     with pods_of(line, TWO_REPLICAS) as pods:
         pods.start()

@@ -8,6 +8,7 @@ import valkey
 from tests.agent.dataset_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, eventually, hand_over, seconds_until
 from tests.agent.dataset_sentinels import KEY, NAME, watched
 from tests.agent.pods import NAMESPACE
+from tests.core import core_on
 from tests.dataplane.datasets import Writer
 from tests.dataplane.servers import PORT
 from valkeyctl.agent.resp import ErrorReply, Link
@@ -18,6 +19,7 @@ from valkeyctl.kube.status import mark_destroying
 ALL = (FIRST, SECOND, THIRD)
 
 
+@core_on("9.1")
 def test_clients_follow_a_failover_and_the_former_primary_comes_back_as_a_replica(line: str) -> None:
     with watched(line) as (pods, watching):
         keys = pods.fill()
@@ -31,6 +33,7 @@ def test_clients_follow_a_failover_and_the_former_primary_comes_back_as_a_replic
         assert {path.rpartition("/")[2] for _, path in pods.asked_without_right()} <= {"events"}
 
 
+@core_on("9.1")
 def test_a_primary_that_is_to_stop_hands_over_first(line: str) -> None:
     with watched(line) as (pods, watching), pods.connected(FIRST) as client:
         keys = pods.fill()

@@ -177,6 +177,7 @@ def test_without_the_api_server_and_one_promise_it_stops(arbiters: Arbiters, eve
     arbiters.eventually(arbiters.settled)
 
 
+@pytest.mark.core
 def test_cut_off_from_everybody_it_stops_in_time(arbiters: Arbiters, everywhere: Everywhere) -> None:
     cut = time.monotonic()
     arbiters.isolate(ZERO)

@@ -131,6 +131,7 @@ def test_the_slots_of_a_shard_that_was_leaving_when_up_was_killed_stay_in_the_st
     assert json.loads(formed.status["layout"]) == describe_layout(SPEC.layout)
 
 
+@pytest.mark.core
 def test_a_node_that_was_reset_by_hand_comes_back_by_itself_and_it_is_told(formed: Scene) -> None:
     agents = [formed.agent(member) for member in (ME, REPLICA)]
     turn(formed, agents[0])
@@ -243,6 +244,7 @@ def test_a_pod_that_stays_away_is_told_with_its_reason_and_tried_again_ever_less
 # --- who may, and when not ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.core
 def test_nothing_is_touched_before_it_is_declared(scene: Scene) -> None:
     agent = scene.agent()
     assert turn(scene, agent).end is End.NOT_DECLARED
@@ -286,6 +288,7 @@ def test_one_whose_declaration_goes_in_the_middle_stops(formed: Scene, monkeypat
     assert not formed.fake.objects[LEASE]["spec"]["holderIdentity"]
 
 
+@pytest.mark.core
 def test_an_up_gets_the_lease_within_moments_and_finishes(formed: Scene) -> None:
     formed.fleet.stop(REPLICA)
     formed.publish()
@@ -431,6 +434,7 @@ def test_shards_that_an_up_was_to_take_out_are_left_alone_and_the_others_healed(
     assert plan(FORMED, after) == Done()
 
 
+@pytest.mark.core
 def test_it_asks_for_no_more_than_it_has_a_right_to(formed: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("valkeyctl.agent.role_label.CALM_S", 0.1)
     refused, fault = role(shards=3)
@@ -481,6 +485,7 @@ def test_errors_of_a_turn_are_ours(formed: Scene) -> None:
         turn(formed, formed.agent())
 
 
+@pytest.mark.core
 def test_while_an_up_is_at_it_nothing_heavy_is_imported() -> None:
     """Six agents that all see an instance being made must not take its processor time."""
     script = (

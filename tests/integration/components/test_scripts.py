@@ -15,6 +15,7 @@ import valkey
 
 from components import ClusterArgs
 from components.config_files import config_data, start_hash
+from tests.core import core_on
 from tests.dataplane.servers import LINES, binary
 
 CHECKOUT = Path(__file__).resolve().parents[3]
@@ -153,6 +154,7 @@ def pod(line: str, tmp_path: Path) -> Iterator[Pod]:
     made.end()
 
 
+@core_on("9.1")
 @pytest.mark.parametrize("kind", PASSWORDS)
 def test_password(kind: str, line: str, tmp_path: Path) -> None:
     password = PASSWORDS[kind].encode()
@@ -180,6 +182,7 @@ def test_password(kind: str, line: str, tmp_path: Path) -> None:
     assert password not in (tmp_path / "agent.log").read_bytes()
 
 
+@core_on("9.1")
 def test_files_with_the_password_are_for_the_server_alone(pod: Pod) -> None:
     pod.start()
     paths = list((pod.folder / "run").rglob("*"))
@@ -188,6 +191,7 @@ def test_files_with_the_password_are_for_the_server_alone(pod: Pod) -> None:
         assert path.stat().st_mode & 0o777 == (0o700 if path.is_dir() else 0o600), path
 
 
+@core_on("9.1")
 def test_announces_what_the_pod_is_called(pod: Pod) -> None:
     pod.start()
     told = pod.client().config_get("cluster-announce-*")
@@ -216,6 +220,7 @@ def test_settings_are_in_effect(pod: Pod) -> None:
     assert told["bind"] == "* -::*"
 
 
+@core_on("9.1")
 def test_a_restarted_container_finds_its_files(pod: Pod) -> None:
     pod.start()
     node = pod.client().execute_command("CLUSTER MYID")
@@ -225,6 +230,7 @@ def test_a_restarted_container_finds_its_files(pod: Pod) -> None:
     assert pod.client().execute_command("CLUSTER MYID") == node
 
 
+@core_on("9.1")
 @pytest.mark.parametrize(("content", "why"), [(b"", "the password is empty"), (None, "a file is missing")])
 def test_without_a_password_no_server_starts(pod: Pod, content: bytes | None, why: str) -> None:
     pod.secret.chmod(0o640)
@@ -238,6 +244,7 @@ def test_without_a_password_no_server_starts(pod: Pod, content: bytes | None, wh
     assert done.stderr == f"start.sh: {why}: {pod.secret}\n"
 
 
+@core_on("9.1")
 def test_live_before_it_is_ready(pod: Pod) -> None:
     assert pod.sh("probe.sh", "live").returncode == 1
     pod.start_agent()
@@ -304,6 +311,7 @@ def test_a_loading_server_is_live_and_not_ready(pod: Pod) -> None:
     assert "loading" in why
 
 
+@core_on("9.1")
 def test_a_replica_is_ready_when_it_is_in_sync(line: str, tmp_path: Path) -> None:
     (tmp_path / "a").mkdir()
     (tmp_path / "b").mkdir()
@@ -342,6 +350,7 @@ def test_cli_takes_commands_from_its_input(pod: Pod) -> None:
     assert "cluster_state:fail" in pod.sh("cli.sh", stdin="cluster info\n").stdout
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("change", "differs"),
     [({"config": {"tcp-backlog": "100"}}, True), ({"config": {"hz": "20"}}, False), ({"timeoutSeconds": 60}, False)],
@@ -351,6 +360,7 @@ def test_hash_changes_when_a_start_would_be_another(change: dict[str, object], d
     assert (plain != other) == differs
 
 
+@pytest.mark.core
 def test_hash_leaves_out_what_is_read_on_each_run() -> None:
     data = config_data(ClusterArgs())
     assert start_hash(data) == start_hash(data | {"probe.sh": "exit 0", "cli.sh": ""})

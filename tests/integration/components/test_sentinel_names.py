@@ -106,6 +106,7 @@ def test_the_file_is_there_before_the_sentinel_starts(names: Names) -> None:
     assert (names.folder / "names" / "hosts").read_text() == Path("/etc/hosts").read_text()
 
 
+@pytest.mark.core
 def test_names_are_found_and_stay_while_dns_is_away(names: Names) -> None:
     names.start("begin").wait(timeout=DEADLINE_S)
     before = (names.folder / "names" / "hosts").stat().st_ino

@@ -149,6 +149,7 @@ GOOD = [
 ]
 
 
+@pytest.mark.core
 def test_what_is_known_to_be_good_is_kept_and_signs_in_anew(pod: SentinelPod) -> None:
     pod.kept.write_text("\n".join(GOOD) + "\n")
     written = pod.written()
@@ -220,6 +221,7 @@ def test_without_a_password_it_does_not_start(pod: SentinelPod, password: str) -
     assert not pod.kept.exists()
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("line", LINES)
 def test_a_sentinel_keeps_its_id_and_its_epochs(tmp_path: Path, line: str) -> None:
     pod = SentinelPod(tmp_path / "pod", line)
@@ -241,6 +243,7 @@ def test_a_sentinel_keeps_its_id_and_its_epochs(tmp_path: Path, line: str) -> No
         pod.stop()
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("line", LINES)
 def test_clients_may_ask_and_nothing_else(tmp_path: Path, line: str) -> None:
     pod = SentinelPod(tmp_path / "pod", line)

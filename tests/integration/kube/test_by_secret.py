@@ -14,6 +14,8 @@ from valkeyctl.kube.access import connect
 from valkeyctl.kube.by_secret import dialer_by_secret
 from valkeyctl.kube.forward import DIRECT
 
+pytestmark = pytest.mark.core
+
 SECRET = "/api/v1/namespaces/valkey/secrets/sessions-auth"  # noqa: S105 - a path
 FIRST, SECOND = Member(0, 0), Member(0, 1)
 

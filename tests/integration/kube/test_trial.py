@@ -14,6 +14,8 @@ from tests.unit.kube.trials_played import JOBS, TrialNode
 from valkeyctl.kube.access import Api
 from valkeyctl.kube.trial import start_once
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture(params=LINES)
 def node(request: pytest.FixtureRequest, fake: FakeApi, tmp_path: Path) -> TrialNode:

@@ -30,6 +30,7 @@ def stage(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
         yield made
 
 
+@pytest.mark.core
 def test_it_forms_tells_and_is_then_without_change(stage: Stage, capsys: pytest.CaptureFixture[str]) -> None:
     outs = stage.create()
     assert outs["phase"] == "Ready"
@@ -76,6 +77,7 @@ def test_a_machine_that_is_busy_for_a_moment_is_no_drift(stage: Stage, monkeypat
     assert stage.changes() is False
 
 
+@pytest.mark.core
 def test_every_pod_is_replaced_in_order_and_no_write_is_lost(stage: Stage, capsys: pytest.CaptureFixture[str]) -> None:
     stage.create()
     assert stage.told(capsys, workload_revision="r2") == [
@@ -142,6 +144,7 @@ def test_the_role_goes_to_where_it_is_declared(stage: Stage, capsys: pytest.Capt
     assert stage.changes(primary_ordinal=2.0) is False
 
 
+@pytest.mark.core
 def test_a_token_moves_the_role_once(stage: Stage, capsys: pytest.CaptureFixture[str]) -> None:
     stage.create(handover={"to": "any", "token": "before"})
     assert stage.outs["primary"] == "sessions-s0-0"  # With the first `up` there was nothing to hand over.
@@ -171,6 +174,7 @@ def test_a_roll_gives_the_role_at_once_to_whom_a_token_names(stage: Stage, capsy
     assert [line for line in stage.done() if "role over" in line] == ["s0-0: hand the primary's role over to s0-2"]
 
 
+@pytest.mark.core
 def test_who_has_most_is_promoted_where_the_primary_is_gone(stage: Stage) -> None:
     stage.create()
     stage.dataset.write(FIRST, "before")

@@ -107,6 +107,7 @@ def stage(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
         yield made
 
 
+@pytest.mark.core
 def test_the_first_holder_is_appointed_and_promoted_by_its_agent(stage: Stage) -> None:
     with Agents(stage) as agents:
         outs = stage.create()
@@ -118,6 +119,7 @@ def test_the_first_holder_is_appointed_and_promoted_by_its_agent(stage: Stage) -
     assert stage.changes() is False
 
 
+@pytest.mark.core
 def test_a_roll_has_the_holder_hand_over(stage: Stage) -> None:
     with Agents(stage):
         stage.create()

@@ -68,6 +68,7 @@ def takes_writes(stage: Stage, member: Member) -> bool:
 # --- what it makes and refuses ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.core
 def test_it_makes_what_agents_write_into_and_removes_it(stage: Stage, fake: FakeApi) -> None:
     PrepareProvider().create(declared(stage))
     component = "app.kubernetes.io/component"
@@ -89,6 +90,7 @@ def test_somebody_elses_objects_are_refused(stage: Stage, fake: FakeApi, path: s
     )
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(("architecture", "before"), [(None, "replica"), ("failover", "cluster")])
 def test_another_kind_is_refused_at_preview(stage: Stage, fake: FakeApi, architecture: str | None, before: str) -> None:
     stage.create()
@@ -214,6 +216,7 @@ def test_a_set_of_sentinels_has_objects_and_nothing_else(stage: Stage, fake: Fak
 # --- before members go ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.core
 def test_the_role_moves_off_a_member_that_goes(stage: Stage, capsys: pytest.CaptureFixture[str]) -> None:
     stage.create(primary_ordinal=2.0)
     with Writer(stage.dataset) as writer:
@@ -290,6 +293,7 @@ def test_members_come_and_go(stage: Stage) -> None:
 # --- before all go ----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.core
 def test_everything_is_brought_to_rest_before_the_pods_go(stage: Stage, capsys: pytest.CaptureFixture[str]) -> None:
     stage.create(persistent=True)
     stage.dataset.write(FIRST, "kept")

@@ -43,6 +43,7 @@ def shown(stage: Stage, tmp_path: Path) -> str:
     )
 
 
+@pytest.mark.core
 def test_a_dataset_is_asked_and_shown(stage: Stage, tmp_path: Path) -> None:
     stage.create()
     told = seen(stage)
@@ -75,6 +76,7 @@ def test_what_is_wrong_is_told_with_what_to_do(stage: Stage) -> None:
     assert next(one.reason for one in told.conditions if one.type == "EndpointsRight") == "NotAsSeen"
 
 
+@pytest.mark.core
 def test_sentinels_are_shown_with_whom_they_watch(stage: Stage, sentinels: Sentinels, tmp_path: Path) -> None:
     stage.create()
     sentinels.servers[2].kill()

@@ -181,6 +181,7 @@ def test_servers_are_formed_and_all_sentinels_monitor_them(stage: Stage, sentine
     assert str(OPERATOR.password) not in json.dumps(stage.fake.objects[STATUS])
 
 
+@pytest.mark.core
 def test_a_roll_hands_over_with_the_sentinels_and_loses_no_write(stage: Stage, sentinels: Sentinels) -> None:
     stage.create()
     stage.sets.declare("r2")
@@ -256,6 +257,7 @@ def test_sentinels_come_and_go_and_are_forgotten(stage: Stage, sentinels: Sentin
     assert stage.changes(sentinel=sentinel(3)) is False
 
 
+@pytest.mark.core
 def test_it_moves_to_replica_and_back_in_place(stage: Stage, sentinels: Sentinels) -> None:
     stage.create()
     stage.dataset.write(FIRST, "kept")

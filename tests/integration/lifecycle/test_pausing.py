@@ -187,6 +187,7 @@ def test_the_layout_that_is_told_of_a_paused_instance_is_the_one_it_has(formed: 
     assert read["layout"] == LAYOUT
 
 
+@pytest.mark.core
 def test_paused_and_back_with_the_same_members(formed: tuple[Scene, dict[str, Any]]) -> None:
     scene, outs = formed
     ids = scene.fleet.ids()

@@ -18,6 +18,8 @@ from valkeyctl.dataplane import Member, Spec, planned_layout
 from valkeyctl.lifecycle.prepare import PrepareProvider
 from valkeyctl.lifecycle.rehearsal import SettingRefused
 
+pytestmark = pytest.mark.core
+
 SPEC = Spec("sessions", 1, 1, planned_layout(1))
 PASSWORD = "very-secret-password"  # noqa: S105 - of a test
 SECRET = "/api/v1/namespaces/valkey/secrets/sessions-auth"  # noqa: S105 - a path

@@ -111,6 +111,7 @@ def stage(fake: FakeApi) -> Iterator[Stage]:
     yield from stages(fake, 3, 1)
 
 
+@pytest.mark.core
 def test_every_pod_is_replaced_in_order_and_no_write_is_lost(stage: Stage, capsys: pytest.CaptureFixture[str]) -> None:
     stage.sets.declare("r2")
     with Writer(stage.fleet) as writer:
@@ -135,6 +136,7 @@ def test_every_pod_is_replaced_in_order_and_no_write_is_lost(stage: Stage, capsy
     assert {path for method, path in stage.fake.seen if method == "DELETE" and "/pods/" in path} == set(), "evicted"
 
 
+@pytest.mark.core
 def test_a_preview_tells_what_will_be_replaced_in_which_order(stage: Stage, capsys: pytest.CaptureFixture[str]) -> None:
     found = TopologyProvider().diff("id", stage.outs, stage.inputs(workload_revision="r2"))
     assert found.changes
@@ -396,6 +398,7 @@ def crowded(stage: Stage) -> Stage:
     return stage
 
 
+@pytest.mark.core
 def test_roles_are_spread_over_zones_and_once_they_are_nothing_moves(
     crowded: Stage, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -483,6 +486,7 @@ def prepared(stage: Stage, **more: Any) -> dict[str, Any]:
     return {**inputs, "objects": [], "storage": None, "settings": None, "version": "9.1.2", **more}
 
 
+@pytest.mark.core
 def test_a_primary_that_is_to_go_hands_over_before_anything_shrinks(
     wide: Stage, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -536,6 +540,7 @@ def test_a_primary_that_no_staying_member_can_follow_keeps_all(wide: Stage, monk
 # --- versions --------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.core
 def test_an_older_line_is_refused_at_preview_with_the_reason(stage: Stage) -> None:
     failures = PrepareProvider().check({}, prepared(stage, version="8.1.8")).failures
     assert len(failures) == 1

@@ -60,6 +60,7 @@ def test_it_is_told_by_the_preview_refused_by_up_and_can_be_taken_back(
     assert not any("move" in line for line in stage.done())
 
 
+@pytest.mark.core
 def test_fewer_shards_are_refused_before_anything_is_written(stage: Stage) -> None:
     """Pulumi had narrowed by then what the agents may touch: a shard that stayed had nobody to heal it."""
     objects = dict(stage.fake.objects)
@@ -105,6 +106,7 @@ def test_slots_that_need_the_memory_of_new_pods_wait_for_these_and_others_make_r
     assert sum(int(str(stage.fleet.ask(Member(shard, 1), "DBSIZE"))) for shard in range(3)) == 1500
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("had", "gets", "more"),
     [("1", "2", True), ("2", "1", False), ("1", "1", False), ("1", "0", True), ("0", "1", False), (None, "1", False)],

@@ -21,6 +21,8 @@ from valkeyctl.lifecycle.props import Declaration, Place
 from valkeyctl.lifecycle.session import Session
 from valkeyctl.lifecycle.settings_check import SettingsDiffer, await_settings
 
+pytestmark = pytest.mark.core
+
 SPEC = Spec("sessions", 1, 1, planned_layout(1))
 FIRST, SECOND = Member(0, 0), Member(0, 1)
 DECLARED = {"hz": "10", "maxmemory-policy": "noeviction", "notify-keyspace-events": "KEA"}

@@ -115,6 +115,7 @@ def scene(fake: FakeApi) -> Iterator[Scene]:
         yield made
 
 
+@pytest.mark.core
 def test_it_forms_tells_and_is_then_without_change(scene: Scene, capsys: pytest.CaptureFixture[str]) -> None:
     scene.publish()
     outs = scene.create()
@@ -181,6 +182,7 @@ def test_agents_are_told_what_is_declared_and_told_again_when_that_was_deleted(s
     assert DECLARED not in scene.fake.objects, "what is being destroyed is not healed"
 
 
+@pytest.mark.core
 def test_what_was_changed_by_hand_is_seen_with_equal_inputs_and_put_back(scene: Scene) -> None:
     scene.publish()
     outs = scene.create()
@@ -364,6 +366,7 @@ def test_a_wrong_password_is_said_without_being_shown(scene: Scene) -> None:
     assert "other-secret" not in f"{raised.value}{scene.status}{scene.events()}"
 
 
+@pytest.mark.core
 def test_a_held_lease_names_its_holder_and_changes_nothing(scene: Scene) -> None:
     scene.publish()
     held = {"holderIdentity": "ann@laptop", "leaseDurationSeconds": 10, "acquireTime": "2026-01-01T00:00:00Z"}
@@ -406,6 +409,7 @@ def test_a_lease_that_is_lost_stops_it_and_the_next_run_finishes(scene: Scene) -
     assert scene.create()["phase"] == "Ready"
 
 
+@pytest.mark.core
 def test_guards_hold_their_shards_until_the_instance_goes(scene: Scene) -> None:
     scene.publish()
     outs = scene.create()

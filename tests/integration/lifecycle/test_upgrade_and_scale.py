@@ -46,6 +46,7 @@ def lines(stage: Stage) -> set[str]:
     return {view.nodes[member].version[:4] for member in stage.fleet.spec.members}
 
 
+@pytest.mark.core
 def test_all_are_upgraded_before_a_new_shard_takes_slots(older: Stage) -> None:
     declare_newer(older, 3)
     with Writer(older.fleet) as writer:

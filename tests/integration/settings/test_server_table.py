@@ -16,6 +16,8 @@ from tests.dataplane.servers import LINES, binary
 from tests.integration.settings.server_table import Table, ask, render, running
 from valkeyctl.dataplane.settings import differing, directive
 
+pytestmark = pytest.mark.core
+
 # Old words of the wire, which are understood but not offered here.
 WIRE_DEFAULTS = {"client-output-buffer-limit"}
 TABLES = {line: Table(SETTINGS[line], START_ONLY[line], DEFAULTS[line]) for line in SETTINGS}
