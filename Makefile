@@ -1,20 +1,19 @@
-# Everything a person types. `make` or `make help` lists it.
+# The project's commands. `make help` lists them.
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 MAKEFLAGS += --no-print-directory
 STACK ?= local
 PY := .venv/bin/python
-T ?= tests
-# Who became root by `su` without a dash has no folder of these, and dpkg installs nothing then.
+# After `su` without a dash, PATH lacks the sbin folders, and dpkg refuses to run without them.
 ifeq ($(filter /usr/sbin,$(subst :, ,$(PATH))),)
 export PATH := $(PATH):/usr/local/sbin:/usr/sbin:/sbin
 endif
 
 .DEFAULT_GOAL := help
-.PHONY: help venv up down env status policy check format test constraints docs
+.PHONY: help venv up down env status policy check format golden constraints docs
 
 help:  ## list the targets
-	@awk -F ':.*## ' '/^[a-z]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 venv:  # the Python environment; nothing to do when it is current
 	@./local/venv.sh
@@ -28,10 +27,10 @@ down: venv  ## destroy the local stack and remove the local Kubernetes and every
 env: venv  ## print the exports for a shell: eval "$$(make -s env)"
 	@$(PY) -m local env
 
-status: venv  ## the status table of the instances on KUBECONFIG's cluster, else on the local one; STACK=… of one stack, CONTEXT=… of the kubeconfig
+status: venv  ## show the instances on the cluster of KUBECONFIG, or on the local one; filter with STACK=…, select CONTEXT=…
 	@STACK='$(if $(filter command%,$(origin STACK)),$(STACK))' CONTEXT='$(if $(filter command%,$(origin CONTEXT)),$(CONTEXT))' PY='$(PY)' ./local/status.sh
 
-policy: venv  ## preview of STACK with the policy pack, as CI runs it, by the rules of its name or of PROFILE=…
+policy: venv  ## preview STACK with the policy pack, using the profile of the same name or PROFILE=…
 	@STACK='$(STACK)' PROFILE='$(PROFILE)' PY='$(PY)' ./local/policy.sh
 
 check: venv  ## lint, format, types, import contracts
@@ -40,19 +39,21 @@ check: venv  ## lint, format, types, import contracts
 	$(PY) -m pyright --pythonpath $(PY)
 	.venv/bin/lint-imports
 
-format: venv  ## let ruff mend what it can
+format: venv  ## apply ruff's fixes and formatting
 	$(PY) -m ruff check --fix .
 	$(PY) -m ruff format .
 
-test: venv  ## the whole test suite; T=tests/unit runs a part of it
-	@$(PY) -m tests.run $(T)
+include tests/suites.mk
 
-docs: venv  ## write the generated parts of the documentation anew
+golden: venv  ## regenerate the golden manifests in tests/golden
+	@$(PY) -m tests.golden
+
+docs: venv  ## regenerate the reference documentation
 	@$(PY) docs/reference/generate.py
 	@$(PY) docs/reference/schema.py
 	@$(PY) docs/reference/policies.py
 
-constraints: venv  ## resolve the dependencies anew into constraints.txt and requirements.txt
+constraints: venv  ## resolve the dependencies into constraints.txt and requirements.txt
 	.venv/bin/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-annotate \
 	  --no-header --extra dev --extra policy pyproject.toml --output-file constraints.txt
 	.venv/bin/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-annotate \

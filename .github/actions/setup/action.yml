@@ -1,0 +1,18 @@
+name: setup
+description: Install Python and Go, and restore the tools and images of the local cluster.
+
+runs:
+  using: composite
+  steps:
+    - uses: actions/setup-python@v6
+      with: {python-version: "3.13"}
+    - uses: actions/setup-go@v6
+      with: {go-version: stable, cache: false}
+    # Entries in the cache carry a hash of their own inputs, so an older cache is safe to start from.
+    - uses: actions/cache@v4
+      with:
+        path: ${{ runner.temp }}/cache/valkey-local
+        key: local-${{ runner.arch }}-${{ hashFiles('local/tools/**', 'local/toolchain/**', 'local/images/**') }}
+        restore-keys: local-${{ runner.arch }}-
+    - shell: bash
+      run: echo "XDG_CACHE_HOME=$RUNNER_TEMP/cache" >> "$GITHUB_ENV"

@@ -1,0 +1,65 @@
+# `make test` on every change, and each part of `make test-full` once a week.
+# The local cluster needs root, because it creates network namespaces and cgroups.
+name: test
+
+on:
+  pull_request:
+  push:
+    branches: [main]
+  schedule:
+    - cron: "23 2 * * 0"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: test-${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  test:
+    if: github.event_name != 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+      - uses: ./.github/actions/setup
+      - run: sudo --preserve-env env "PATH=$PATH" .ci/run
+      - name: Make the cache and the results readable
+        if: always()
+        run: sudo chown -R "$USER" "$RUNNER_TEMP" .
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with: {name: results, path: tests/.results, include-hidden-files: true}
+
+  list-parts:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    outputs:
+      parts: ${{ steps.list.outputs.parts }}
+    steps:
+      - uses: actions/checkout@v5
+      - id: list
+        run: echo "parts=$(make -s list-parts | jq --raw-input --null-input --compact-output '[inputs]')" >> "$GITHUB_OUTPUT"
+
+  test-full:
+    needs: list-parts
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON(needs.list-parts.outputs.parts) }}
+    env:
+      PART: ${{ matrix.part }}
+    steps:
+      - uses: actions/checkout@v5
+      - uses: ./.github/actions/setup
+      - run: sudo --preserve-env env "PATH=$PATH" make test-full PART="$PART"
+      - name: Make the cache and the results readable
+        if: always()
+        run: sudo chown -R "$USER" "$RUNNER_TEMP" .
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with: {name: "results-${{ matrix.part }}", path: tests/.results, include-hidden-files: true}

@@ -1,0 +1,73 @@
+# The test suites, included by the Makefile. Each suite is one pytest command. See CONTRIBUTING.md.
+
+# `make test` runs these, always all of them and in this order.
+SUITES := unit core journeys node-loss
+# `make test-full` runs these. Together they contain every test that is not in `make test`.
+E2E_PARTS := deployment config rollouts scaling storage kills recovery replication
+EXCLUSIVE_PARTS := outages platform
+PARTS := properties integration dataplane dataplane-large agent agent-faults $(E2E_PARTS) $(EXCLUSIVE_PARTS)
+
+PYTEST = $(PY) -m pytest --durations=10 --junit-xml=tests/.results/$(@:test-%=%).xml
+# A stuck end-to-end test should hit its own timeout first, because that one names what it waited for.
+E2E = $(PYTEST) --timeout=900
+
+.NOTPARALLEL:
+.PHONY: test test-full list-parts local-cluster $(addprefix test-,$(SUITES) $(PARTS))
+$(addprefix test-,$(SUITES) $(PARTS)): venv
+
+test:  ## the tests for every change: unit, core and journeys (about 30 minutes)
+	@$(MAKE) --keep-going $(addprefix test-,$(SUITES))
+
+test-full:  ## all other tests (several hours); PART=… runs one of the parts that `make list-parts` prints
+	$(if $(filter-out $(PARTS),$(PART)),$(error There is no part "$(PART)". Set PART to one of: $(PARTS)))
+	@$(MAKE) --keep-going $(addprefix test-,$(or $(PART),$(PARTS)))
+
+list-parts:  ## print the parts of `make test-full`
+	@printf '%s\n' $(PARTS)
+
+local-cluster: venv
+	@$(PY) -m local up
+
+# --- make test --------------------------------------------------------------------------------------------------------
+
+test-unit:
+	$(PYTEST) -n 3 --dist worksteal tests/unit
+
+test-core:
+	$(PYTEST) -n 4 --dist worksteal -m core tests/integration tests/dataplane tests/agent
+
+# Three journeys at a time keep two cores busy. The longest ones, which have the most steps, start first.
+test-journeys: local-cluster
+	$(E2E) -n 3 --dist loadfile -v -m 'not exclusive' tests/e2e/journeys
+
+test-node-loss: local-cluster
+	$(E2E) -v -m exclusive tests/e2e/journeys
+
+# --- make test-full ---------------------------------------------------------------------------------------------------
+
+test-properties:
+	$(PYTEST) -n 2 --dist worksteal --hypothesis-profile=full -m hypothesis tests/unit
+
+test-integration:
+	$(PYTEST) -n 4 --dist worksteal -m 'not core' tests/integration
+
+test-dataplane:
+	$(PYTEST) -n 6 --dist worksteal -m 'not core' tests/dataplane --ignore=tests/dataplane/large
+
+# More than a hundred servers at a time.
+test-dataplane-large:
+	$(PYTEST) -m 'not core' tests/dataplane/large
+
+test-agent:
+	$(PYTEST) -n 2 --dist worksteal -m 'not core' tests/agent --ignore=tests/agent/faults
+
+test-agent-faults:
+	$(PYTEST) -n 2 --dist worksteal -m 'not core' tests/agent/faults
+
+# Tests that share a deployment are in one xdist group.
+$(addprefix test-,$(E2E_PARTS)): test-%: local-cluster
+	$(E2E) -n 3 --dist loadgroup tests/e2e/$*
+
+# These stop nodes and cut networks, which would disturb any other test.
+$(addprefix test-,$(EXCLUSIVE_PARTS)): test-%: local-cluster
+	$(E2E) tests/e2e/$*
