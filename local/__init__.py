@@ -1,6 +1,6 @@
-"""A real Kubernetes and a real Pulumi on one machine, for development, tests and CI.
+"""A local Kubernetes cluster and Pulumi toolchain on one Linux host, for development, tests and CI.
 
-Nothing of the product imports this package, and it imports nothing of the product: whoever has `pulumi` and a
-kubeconfig never needs it. `tools` provides the programs, `images` the container images, `packages` what comes from
-the distribution, `cluster` the nodes; `python -m local` is the command line for all of them.
+This package and the product do not import each other; users with `pulumi` and a kubeconfig do not need it. `tools`
+provides the binaries, `images` the container images, `packages` the Debian packages and `cluster` the control plane and
+nodes. The command line is `python -m local`.
 """

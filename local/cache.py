@@ -1,8 +1,8 @@
-"""Entries of the cache: complete or absent, made once.
+"""Atomic cache entries.
 
-An entry is a file or a folder whose name carries a key of everything that went into it. It is made beside its place
-and renamed to it at the end, so that no other process ever sees half of it, whenever the maker is killed; a lock for
-each entry lets two processes that want the same wait for one another instead of making it twice.
+An entry is a file or directory with a hash of its inputs in its name. It is built in a temporary directory and renamed
+into place, so a killed build never leaves a partial entry. A lock per entry keeps two processes from building the same
+entry.
 """
 
 import fcntl
@@ -17,8 +17,8 @@ from pathlib import Path
 KEY_DIGITS = 16
 
 
-def key_of(parts: Iterable[bytes]) -> str:
-    """A key for what was made of these parts, in this order. Parts can't run into one another."""
+def cache_key(parts: Iterable[bytes]) -> str:
+    """Return a hash of the parts, in order. Each part is prefixed with its length, so part boundaries matter."""
     digest = hashlib.sha256()
     for part in parts:
         digest.update(len(part).to_bytes(8, "big"))
@@ -26,47 +26,50 @@ def key_of(parts: Iterable[bytes]) -> str:
     return digest.hexdigest()[:KEY_DIGITS]
 
 
-def make_once(entry: Path, make: Callable[[Path], None], *, waiting: Callable[[], None] = lambda: None) -> bool:
-    """Make the entry unless it is there; tell whether it was made by this call.
+def make_once(entry: Path, make: Callable[[Path], None], *, on_wait: Callable[[], None] = lambda: None) -> bool:
+    """Create `entry` unless it exists. Return whether this call created it.
 
-    `make` gets a folder of its own that is gone afterwards, and creates what will be the entry in it, under the
-    entry's name. `waiting` is called once if another process is making the same entry now.
+    `make` receives a temporary directory and must create a file or directory named `entry.name` in it. `on_wait` is
+    called once if another process is creating the same entry.
     """
     if entry.exists():
         return False
     entry.parent.mkdir(parents=True, exist_ok=True)
-    with exclusive(entry.parent / f".{entry.name}.lock", waiting=waiting):
+    with exclusive(entry.parent / f".{entry.name}.lock", on_wait=on_wait):
         if entry.exists():
             return False
         prefix = f".making-{entry.name}-"
-        for leftover in entry.parent.glob(f"{prefix}*"):  # Of a maker that was killed: we hold its lock.
+        for leftover in entry.parent.glob(f"{prefix}*"):  # Left by a killed build; the lock is now ours.
             shutil.rmtree(leftover, ignore_errors=True)
-        workplace = Path(tempfile.mkdtemp(prefix=prefix, dir=entry.parent))
+        work_dir = Path(tempfile.mkdtemp(prefix=prefix, dir=entry.parent))
         try:
-            make(workplace)
-            _flush(workplace / entry.name)
-            (workplace / entry.name).rename(entry)
+            make(work_dir)
+            _fsync(work_dir / entry.name)
+            (work_dir / entry.name).rename(entry)
         finally:
-            shutil.rmtree(workplace, ignore_errors=True)
+            shutil.rmtree(work_dir, ignore_errors=True)
     return True
 
 
 @contextmanager
-def exclusive(lock: Path, *, waiting: Callable[[], None] = lambda: None) -> Generator[None]:
-    """Hold the lock of this file while the block runs. The kernel drops it when the process ends, however it ends."""
+def exclusive(lock: Path, *, on_wait: Callable[[], None] = lambda: None) -> Generator[None]:
+    """Hold an exclusive `flock` on the file. The kernel releases it when the process exits.
+
+    `on_wait` is called once, before blocking, if another process holds the lock.
+    """
     lock.parent.mkdir(parents=True, exist_ok=True)
-    with lock.open("w") as held:
+    with lock.open("w") as file:
         try:
-            fcntl.flock(held, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            waiting()
-            fcntl.flock(held, fcntl.LOCK_EX)
+            on_wait()
+            fcntl.flock(file, fcntl.LOCK_EX)
         yield
 
 
-def _flush(made: Path) -> None:
-    """Bring it to the disk before its name says that it is complete: a machine may lose power as well."""
-    for path in (made, *made.rglob("*")) if made.is_dir() else (made,):
+def _fsync(entry: Path) -> None:
+    """Sync the files to disk before the rename, so that a power failure cannot leave a partial entry."""
+    for path in (entry, *entry.rglob("*")) if entry.is_dir() else (entry,):
         if path.is_file() and not path.is_symlink():
             with path.open("rb") as file:
                 os.fsync(file.fileno())

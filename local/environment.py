@@ -1,4 +1,4 @@
-"""What a shell needs so that plain `pulumi` and `kubectl` work on the local stack and cluster."""
+"""Environment variables that point `pulumi` and `kubectl` at the local backend and cluster."""
 
 import os
 import sys
@@ -11,51 +11,51 @@ from .toolchain import plugin
 from .tools import Tools
 
 PULUMI_FOLDERS = ("pulumi", "pulumi-home")
-"""In the state folder: the stacks of whoever uses this environment, maybe of other clusters than the local one."""
+"""Subdirectories of the state directory that hold Pulumi state, which may include stacks on other clusters."""
 
-_PROXIES = ("https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY")
+_PROXY_VARIABLES = ("https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY")
 
 
 def exports(tools: Tools, api_address: str) -> dict[str, str]:
-    """The variables that differ from this process's own. Makes what they point to; idempotent."""
+    """Return the variables to export. Also creates the backend directory and installs the provider. Idempotent."""
     state = paths.state_dir()
     (state / "pulumi").mkdir(parents=True, exist_ok=True)
-    plugin.provide(tools.provider, state / "pulumi-home")
+    plugin.install(tools.provider, state / "pulumi-home")
     variables = {
         "KUBECONFIG": str(paths.kubeconfig()),
-        # Pulumi runs the program by the Python that is first on PATH: this one's environment has what it imports.
-        "PATH": _in_front(f"{tools.bin}", _in_front(str(Path(sys.prefix) / "bin"), os.environ.get("PATH", ""))),
-        # Also which stack is selected, so that the user's own selection in this checkout stays.
+        # Pulumi runs the program with the first Python on PATH, which must have the project's dependencies.
+        "PATH": _prepend(f"{tools.bin}", _prepend(str(Path(sys.prefix) / "bin"), os.environ.get("PATH", ""))),
+        # PULUMI_HOME also stores the selected stack, so the user's own selection for this checkout is unaffected.
         "PULUMI_HOME": str(state / "pulumi-home"),
-        # A pulumi that is killed while it writes the metadata beside a stack's state would leave the stack unreadable.
+        # Skip the metadata file: if pulumi is killed while writing it, the stack becomes unreadable.
         "PULUMI_BACKEND_URL": f"file://{state / 'pulumi'}?metadata=skip",
-        # The local stack has no secrets in its state. Its config carries the salt of the empty passphrase, so that
-        # making the stack leaves the checkout as it is.
+        # The local stack has no secrets in its state. Its config file already contains the salt for the empty
+        # passphrase, so creating the stack does not modify the checkout.
         "PULUMI_CONFIG_PASSPHRASE": "",
         "PULUMI_DISABLE_AUTOMATIC_PLUGIN_ACQUISITION": "true",
         "PULUMI_SKIP_UPDATE_CHECK": "true",
     }
-    if any(os.environ.get(name) for name in _PROXIES):
-        # The cluster's address leads nowhere but to this machine.
+    if any(os.environ.get(name) for name in _PROXY_VARIABLES):
+        # The API server's address is only routable on this host, so it must bypass the proxy.
         for name in ("no_proxy", "NO_PROXY"):
-            variables[name] = _in_front(api_address, os.environ.get(name, ""), separator=",")
+            variables[name] = _prepend(api_address, os.environ.get(name, ""), separator=",")
     return variables
 
 
 def merged(variables: Mapping[str, str]) -> dict[str, str]:
-    """This process's environment with these variables, for a child."""
+    """Return this process's environment overlaid with `variables`, for a child process."""
     environment = {**os.environ, **variables}
-    environment.pop("PULUMI_CONFIG_PASSPHRASE_FILE", None)  # It would win over the variable.
+    environment.pop("PULUMI_CONFIG_PASSPHRASE_FILE", None)  # It would override PULUMI_CONFIG_PASSPHRASE.
     return environment
 
 
 def as_shell(variables: Mapping[str, str]) -> str:
-    """Lines for `eval`."""
+    """Format the variables as shell commands for `eval`."""
     lines = [f"export {name}={quote(value)}" for name, value in variables.items()]
     return "\n".join([*lines, "unset PULUMI_CONFIG_PASSPHRASE_FILE"])
 
 
-def _in_front(first: str, rest: str, separator: str = os.pathsep) -> str:
-    """Once, at the front, however often this is evaluated."""
+def _prepend(first: str, rest: str, separator: str = os.pathsep) -> str:
+    """Put `first` at the front of a separated list and remove its other occurrences."""
     others = [part for part in rest.split(separator) if part and part != first]
     return separator.join([first, *others])

@@ -1,18 +1,30 @@
-"""What can go wrong on the local platform, told to a person.
-
-LocalError                      what is wrong, where, and what to do; printed without a traceback
-├── BuildError                  a tool or an image couldn't be built; names the log
-└── PackagesMissingError        packages of the distribution are missing and couldn't be installed
-"""
+"""Errors that `python -m local` prints without a traceback."""
 
 
 class LocalError(Exception):
-    """An error whose text says what is wrong, where, and what to do."""
+    """An error for the user, formatted as what failed, the cause and the fix, on separate lines.
+
+    `cause` and `fix` are optional and may span several lines.
+    """
+
+    def __init__(self, message: str, *, cause: str = "", fix: str = "") -> None:
+        lines = [message]
+        for label, text in (("  cause: ", cause), ("  fix:   ", fix)):
+            if text:
+                lines.append(label + text.replace("\n", "\n" + " " * len(label)))
+        super().__init__("\n".join(lines))
+
+
+class NoClusterError(LocalError):
+    """The command needs a local cluster, and none exists."""
+
+    def __init__(self) -> None:
+        super().__init__("there is no local cluster", fix="create it with `make up` or `python -m local up`")
 
 
 class BuildError(LocalError):
-    """A tool or an image couldn't be built."""
+    """A tool or an image could not be built."""
 
 
 class PackagesMissingError(LocalError):
-    """Packages of the distribution are missing and couldn't be installed."""
+    """Required Debian packages are missing and could not be installed."""

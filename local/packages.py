@@ -1,7 +1,7 @@
-"""What the local platform takes from the distribution: a container runtime and tools for networks and root filesystems.
+"""Debian packages that the local cluster needs: the container runtime, and network and root filesystem tools.
 
-A requirement is met by its programs, wherever they come from; only what is missing is installed, by the name that
-Debian gives it. No service of the host is started or left enabled by that: the platform runs its own processes.
+A requirement is met if its programs are found, however they were installed. Missing packages are installed with
+apt-get. Their system services are neither started nor left enabled, because the cluster runs its own instances.
 """
 
 import os
@@ -18,14 +18,14 @@ from .progress import Progress
 SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _CNI_FOLDERS = (Path("/usr/lib/cni"), Path("/opt/cni/bin"), Path("/usr/libexec/cni"))
 _CNI_PLUGINS = ("host-local", "loopback", "portmap", "ptp")
-_POLICY = Path("/usr/sbin/policy-rc.d")
-_POLICY_MARK = "# made by the local platform for the time of an installation"
+_POLICY_RC_D = Path("/usr/sbin/policy-rc.d")
+_POLICY_MARKER = "# made by the local platform for the time of an installation"
 _INSTALL_TIMEOUT_S = 900
 
 
 @dataclass(frozen=True)
 class Requirement:
-    """A package by Debian's name, the programs by which its presence is known, and services that it would bring."""
+    """A Debian package, the programs that show it is installed, and the systemd services that it ships."""
 
     package: str
     programs: tuple[str, ...]
@@ -35,7 +35,7 @@ class Requirement:
 REQUIREMENTS = (
     Requirement("conntrack", ("conntrack",)),
     Requirement("containerd", ("containerd", "containerd-shim-runc-v2", "ctr"), services=("containerd",)),
-    Requirement("containernetworking-plugins", ()),  # outside PATH: see cni_folder
+    Requirement("containernetworking-plugins", ()),  # Not on PATH; see cni_folder().
     Requirement("ethtool", ("ethtool",)),
     Requirement("iproute2", ("ip",)),
     Requirement("ipset", ("ipset",)),
@@ -51,10 +51,9 @@ REQUIREMENTS = (
 
 
 def ensure(progress: Progress) -> None:
-    """Install what is missing. Idempotent; milliseconds where nothing is.
+    """Install the missing packages. Idempotent; takes milliseconds if none is missing.
 
-    Raises PackagesMissingError, with the command to run by hand, where that takes rights or a package manager that this
-    process hasn't.
+    Raises PackagesMissingError if apt-get is unavailable or fails, or if this process is not root.
     """
     _remove_leftover_policy()
     absent = missing()
@@ -63,31 +62,39 @@ def ensure(progress: Progress) -> None:
     names = [requirement.package for requirement in absent]
     command = f"apt-get install --no-install-recommends {' '.join(names)}"
     if shutil.which("apt-get") is None:
-        raise PackagesMissingError(f"these programs are missing, under Debian's names for them: {', '.join(names)}")
-    if os.geteuid() != 0:
-        raise PackagesMissingError(f"packages are missing and only root can install them; run: sudo {command}")
-    with progress.step(f"Installing {len(names)} packages of the distribution: {', '.join(names)}"):
-        _install(names)
-    if still := missing():
         raise PackagesMissingError(
-            f"{command} succeeded, but these are still not found: {', '.join(item.package for item in still)}"
+            "required packages are missing",
+            cause="this host has no apt-get to install them",
+            fix=f"install the equivalents of these Debian packages: {', '.join(names)}",
+        )
+    if os.geteuid() != 0:
+        raise PackagesMissingError(
+            "required packages are missing", cause="only root can install them", fix=f"run `sudo {command}`"
+        )
+    with progress.step(f"Installing {len(names)} Debian packages: {', '.join(names)}"):
+        _install(names)
+    if still_missing := missing():
+        raise PackagesMissingError(
+            f"required packages are still missing: {', '.join(item.package for item in still_missing)}",
+            cause=f"`{command}` succeeded, but their programs were not found",
+            fix="reinstall them with `apt-get install --reinstall`, or add their programs to PATH",
         )
 
 
 def missing(requirements: Iterable[Requirement] = REQUIREMENTS) -> list[Requirement]:
-    """The requirements that this machine doesn't meet, in their order."""
-    return [requirement for requirement in requirements if not _met(requirement)]
+    """Return the requirements that this host does not meet, in the given order."""
+    return [requirement for requirement in requirements if not _is_met(requirement)]
 
 
 def cni_folder() -> Path | None:
-    """The folder with the CNI plugins that the nodes need (`bin_dir` of containerd), or None where there is none."""
+    """Return the directory that has all required CNI plugins (containerd's `bin_dir`), or None."""
     for folder in _CNI_FOLDERS:
         if all(os.access(folder / plugin, os.X_OK) for plugin in _CNI_PLUGINS):
             return folder
     return None
 
 
-def _met(requirement: Requirement) -> bool:
+def _is_met(requirement: Requirement) -> bool:
     if not requirement.programs:
         return cni_folder() is not None
     path = f"{os.environ.get('PATH', '')}:{SYSTEM_PATH}"
@@ -97,14 +104,14 @@ def _met(requirement: Requirement) -> bool:
 def _install(names: list[str]) -> None:
     services = [service for item in REQUIREMENTS if item.package in names for service in item.services]
     arguments = ["install", "--yes", "--no-install-recommends", *names]
-    with _services_stay_off():
+    with _suppress_service_start():
         if _apt(arguments).returncode != 0:
-            # A fresh machine has no package lists, an old one lists packages that are gone.
+            # The package lists may be missing or out of date.
             updated = _apt(["update"])
             installed = _apt(arguments)
             if installed.returncode != 0:
                 reason = installed.stdout if updated.returncode == 0 else updated.stdout + installed.stdout
-                raise PackagesMissingError(f"apt-get {' '.join(arguments)} failed:\n{_tail(reason)}")
+                raise PackagesMissingError(f"`apt-get {' '.join(arguments)}` failed", cause=_tail(reason))
     if shutil.which("systemctl"):
         for service in services:
             subprocess.run(["systemctl", "disable", "--quiet", service], check=False, capture_output=True)
@@ -124,27 +131,30 @@ def _apt(arguments: list[str]) -> subprocess.CompletedProcess[str]:
             timeout=_INSTALL_TIMEOUT_S,
         )
     except subprocess.TimeoutExpired as error:
-        raise PackagesMissingError(f"apt-get {' '.join(arguments)} took more than {_INSTALL_TIMEOUT_S} s") from error
+        raise PackagesMissingError(
+            f"`apt-get {' '.join(arguments)}` timed out after {_INSTALL_TIMEOUT_S} s",
+            fix="check the connection to the package mirror and run the command again",
+        ) from error
 
 
 @contextmanager
-def _services_stay_off() -> Generator[None]:
-    """Debian starts a service as soon as it is installed, unless this script says no (exit code 101)."""
-    if _POLICY.exists():
-        yield  # The machine has a policy of its own; it is not ours to change.
+def _suppress_service_start() -> Generator[None]:
+    """Keep Debian from starting newly installed services, with a temporary policy-rc.d that exits with 101."""
+    if _POLICY_RC_D.exists():
+        yield  # Leave the host's own policy in place.
         return
-    _POLICY.write_text(f"#!/bin/sh\n{_POLICY_MARK}\nexit 101\n")
-    _POLICY.chmod(0o755)
+    _POLICY_RC_D.write_text(f"#!/bin/sh\n{_POLICY_MARKER}\nexit 101\n")
+    _POLICY_RC_D.chmod(0o755)
     try:
         yield
     finally:
-        _POLICY.unlink(missing_ok=True)
+        _POLICY_RC_D.unlink(missing_ok=True)
 
 
 def _remove_leftover_policy() -> None:
-    """An installation that was killed may have left its policy behind, and with it no service would ever start."""
-    if os.geteuid() == 0 and _POLICY.is_file() and _POLICY_MARK in _POLICY.read_text(errors="replace"):
-        _POLICY.unlink(missing_ok=True)
+    """Remove a policy-rc.d left by a killed installation. It would block every later service start by dpkg."""
+    if os.geteuid() == 0 and _POLICY_RC_D.is_file() and _POLICY_MARKER in _POLICY_RC_D.read_text(errors="replace"):
+        _POLICY_RC_D.unlink(missing_ok=True)
 
 
 def _tail(text: str, lines: int = 15) -> str:

@@ -1,28 +1,29 @@
 #!/bin/sh
-# The preview of a stack with the policy pack, as CI runs it. STACK: which one; PROFILE: the rules, where they are others
-# than those of the stack's own name. Where the shell has no pulumi, the local platform's is taken, and its backend unless
-# one is set.
+# Run `pulumi preview` with the policy pack, as CI does. STACK selects the stack. PROFILE selects the policy profile and
+# defaults to the stack name. If pulumi is not on PATH, use the local one, and the local backend unless one is set.
 set -eu
 cd "$(dirname "$0")/.."
 stack=${STACK:-local}
 profile=${PROFILE:-$stack}
 profiles=policies/profiles
-# The local stack is judged by the mildest rules. Any other says itself which rules are its own.
+# The local stack defaults to the most permissive profile. Every other stack needs its own or PROFILE.
 if [ "$profile" = local ] && [ ! -f "$profiles/local.json" ]; then
   profile=dev
 fi
 rules=$profiles/$profile.json
 if [ ! -f "$rules" ]; then
   {
-    echo "There are no rules for $profile: $rules doesn't exist. Name those that $stack is to be judged by"
-    echo "(there are $(cd "$profiles" && printf '%s\n' *.json | sed 's/\.json$//' | paste -sd ' ' -)):"
-    # Rules that a stack has are neither to be left out nor written over.
+    available=$(cd "$profiles" && printf '%s\n' *.json | sed 's/\.json$//' | paste -sd ' ' -)
+    echo "error: no policy profile named $profile"
+    echo "  cause: $rules does not exist (available profiles: $available)"
+    echo "  fix:   select a profile for stack $stack:"
+    # If the stack has its own profile, do not suggest bypassing or overwriting it.
     if [ -f "$profiles/$stack.json" ]; then
-      echo "  make policy STACK=$stack"
+      echo "           make policy STACK=$stack"
     else
-      echo "  make policy STACK=$stack PROFILE=dev"
-      echo "or give it rules of its own:"
-      echo "  cp $profiles/dev.json $profiles/$stack.json"
+      echo "           make policy STACK=$stack PROFILE=dev"
+      echo "         or create a profile for it:"
+      echo "           cp $profiles/dev.json $profiles/$stack.json"
     fi
   } >&2
   exit 2
@@ -31,37 +32,39 @@ fi
 init="pulumi stack init $stack"
 if ! command -v pulumi >/dev/null; then
   exports=$("${PY:-.venv/bin/python}" -m local env)
-  # What is set holds. A backend that is set is somebody's own: so are the cluster and the passphrase then, set or not.
-  own=
-  [ -z "${PULUMI_HOME+set}" ] || own="$own|PULUMI_HOME"
+  # Do not override variables that the user has set. With the user's own backend, also leave the kubeconfig and the
+  # passphrase alone, even if they are unset.
+  preserved=
+  [ -z "${PULUMI_HOME+set}" ] || preserved="$preserved|PULUMI_HOME"
   if [ -n "${PULUMI_BACKEND_URL+set}" ]; then
-    own="$own|PULUMI_BACKEND_URL|KUBECONFIG|PULUMI_CONFIG_PASSPHRASE"
+    preserved="$preserved|PULUMI_BACKEND_URL|KUBECONFIG|PULUMI_CONFIG_PASSPHRASE"
   else
-    [ -z "${KUBECONFIG+set}" ] || own="$own|KUBECONFIG"
-    [ -z "${PULUMI_CONFIG_PASSPHRASE+set}${PULUMI_CONFIG_PASSPHRASE_FILE+set}" ] || own="$own|PULUMI_CONFIG_PASSPHRASE"
+    [ -z "${KUBECONFIG+set}" ] || preserved="$preserved|KUBECONFIG"
+    [ -z "${PULUMI_CONFIG_PASSPHRASE+set}${PULUMI_CONFIG_PASSPHRASE_FILE+set}" ] || preserved="$preserved|PULUMI_CONFIG_PASSPHRASE"
   fi
-  eval "$(printf '%s\n' "$exports" | grep '^export ' | grep -Ev "^export (${own#|})=")"
-  case $own in
+  eval "$(printf '%s\n' "$exports" | grep '^export ' | grep -Ev "^export (${preserved#|})=")"
+  case $preserved in
     *PULUMI_*) init="PATH=\"$(dirname "$(command -v pulumi)"):\$PATH\" $init" ;;
     *) init="eval \"\$(make -s env)\" && $init" ;;
   esac
 fi
-# Pulumi runs the program and the pack by the Python that is first on PATH.
+# Pulumi runs the program and the policy pack with the first Python on PATH.
 PATH="$PWD/.venv/bin:$PATH"
 export PATH
 
-echo "Stack $stack, judged by $rules" >&2
+echo "Checking stack $stack against $rules" >&2
 code=0
 pulumi preview --stack "$stack" --non-interactive --policy-pack policies --policy-pack-config "$rules" || code=$?
 if [ "$code" != 0 ] && pulumi stack export --stack "$stack" --non-interactive 2>&1 >/dev/null | grep -q 'no stack named'; then
   backend=${PULUMI_BACKEND_URL:-$(pulumi whoami --verbose --non-interactive 2>/dev/null | sed -n 's/^Backend URL: //p')}
   {
-    echo "The backend that was asked: $backend. PULUMI_BACKEND_URL names another one. To make the stack in it:"
-    echo "  $init"
+    echo "error: stack $stack does not exist in backend $backend"
+    echo "  fix:   set PULUMI_BACKEND_URL to another backend, or create the stack:"
+    echo "           $init"
     case $init in
       eval*)
-        echo "The local platform's passphrase is empty, and fits the line encryptionsalt that this adds to"
-        echo "stacks/Pulumi.$stack.yaml: leave that line out of what you commit."
+        echo "         This adds an encryptionsalt line for the local environment's empty passphrase to"
+        echo "         stacks/Pulumi.$stack.yaml. Do not commit that line."
         ;;
     esac
   } >&2

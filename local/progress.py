@@ -1,4 +1,4 @@
-"""Progress lines with times, so that whoever waits sees what for."""
+"""Progress output with elapsed times."""
 
 import sys
 import threading
@@ -11,41 +11,41 @@ HEARTBEAT_S = 30.0
 
 
 class Progress:
-    """Prints one line per event: the seconds since the start, then what happened. Safe to use from several threads."""
+    """A thread-safe logger that prefixes each line with the seconds since its creation. Defaults to stderr."""
 
     def __init__(self, stream: TextIO | None = None) -> None:
         self._stream = stream if stream is not None else sys.stderr
         self._started = time.monotonic()
         self._lock = threading.Lock()
 
-    def say(self, text: str) -> None:
+    def log(self, text: str) -> None:
         with self._lock:
             print(f"{time.monotonic() - self._started:7.1f} s  {text}", file=self._stream, flush=True)
 
     @contextmanager
     def step(self, text: str) -> Generator[None]:
-        """Tell the beginning, a sign of life every half minute, and the end of something that takes long.
+        """Log the start and end of a long operation, and a heartbeat every `HEARTBEAT_S` seconds.
 
-        A step that ends with an exception is said to have failed; the exception goes on to the caller.
+        If the block raises, the step is logged as failed and the exception propagates.
         """
-        began = time.monotonic()
-        over = threading.Event()
+        started = time.monotonic()
+        finished = threading.Event()
 
-        def signs_of_life() -> None:
-            while not over.wait(HEARTBEAT_S):
-                self.say(f"{text}: {time.monotonic() - began:.0f} s so far")
+        def log_heartbeats() -> None:
+            while not finished.wait(HEARTBEAT_S):
+                self.log(f"{text}: {time.monotonic() - started:.0f} s so far")
 
-        self.say(f"{text} …")
-        heart = threading.Thread(target=signs_of_life, daemon=True)
-        heart.start()
+        self.log(f"{text} …")
+        heartbeat = threading.Thread(target=log_heartbeats, daemon=True)
+        heartbeat.start()
         try:
             yield
         except BaseException:
-            self._end(over, heart, f"{text}: failed after {time.monotonic() - began:.1f} s")
+            self._end(finished, heartbeat, f"{text}: failed after {time.monotonic() - started:.1f} s")
             raise
-        self._end(over, heart, f"{text}: done in {time.monotonic() - began:.1f} s")
+        self._end(finished, heartbeat, f"{text}: done in {time.monotonic() - started:.1f} s")
 
-    def _end(self, over: threading.Event, heart: threading.Thread, text: str) -> None:
-        over.set()
-        heart.join()
-        self.say(text)
+    def _end(self, finished: threading.Event, heartbeat: threading.Thread, text: str) -> None:
+        finished.set()
+        heartbeat.join()
+        self.log(text)

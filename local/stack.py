@@ -1,7 +1,7 @@
-"""`pulumi up` and `pulumi destroy` of the local stack, and how to connect to what it made.
+"""`pulumi up` and `pulumi destroy` for a stack in the local backend, and connection instructions.
 
-The platform knows nothing of the product: it runs the same two commands that a person would type, in the same
-environment that `make env` prints, and shows what they say.
+This module does not import the product. It runs the same commands as a user would, in the environment that `make env`
+prints. Every `environment` argument is a complete process environment (see `environment.merged`).
 """
 
 import json
@@ -20,92 +20,89 @@ DESTROY_TIMEOUT_S = 300.0
 
 
 def up(stack: str, environment: Mapping[str, str], progress: Progress) -> None:
-    """Create the stack in the local backend if it is new, and bring it up. Idempotent; resumes what was interrupted.
+    """Create the stack if needed and run `pulumi up`. Idempotent; resumes an interrupted update.
 
-    `environment`: what `make env` exports, with this process's own variables. Raises LocalError when pulumi fails;
-    what pulumi said stands above it on the terminal.
+    Pulumi's output goes to the terminal. Raises LocalError if pulumi fails or exceeds UP_TIMEOUT_S.
     """
     _pulumi(["stack", "select", "--create", stack], environment, timeout_s=60, quiet=True)
-    if _interrupted(stack, environment):
-        # A killed pulumi leaves its lock in the file backend. Nobody else can hold it: the platform's own lock is ours.
-        progress.say(f"the last update of stack {stack} was interrupted: releasing its lock, then resuming it")
+    if _is_locked(stack, environment):
+        # A killed pulumi leaves its lock in the file backend. The caller holds the cluster's command lock, so no other
+        # `python -m local` command owns it.
+        progress.log(f"The last update of stack {stack} was interrupted; releasing its lock and resuming")
         _pulumi(["cancel", "--yes", stack], environment, timeout_s=60, quiet=True)
     with progress.step(f"pulumi up of stack {stack}"):
         _pulumi(["up", "--yes", "--skip-preview", "--stack", stack], environment, timeout_s=UP_TIMEOUT_S)
 
 
 def destroy(stack: str, environment: Mapping[str, str], progress: Progress) -> None:
-    """Destroy the stack's resources. Idempotent: a stack that was never made is destroyed already.
+    """Run `pulumi destroy` if the stack exists. Idempotent.
 
-    Raises LocalError when pulumi fails or takes longer than DESTROY_TIMEOUT_S.
+    Raises LocalError if pulumi fails or exceeds DESTROY_TIMEOUT_S.
     """
-    if stack not in _stacks(environment):
+    if stack not in _list_stacks(environment):
         return
-    if _interrupted(stack, environment):
+    if _is_locked(stack, environment):
         _pulumi(["cancel", "--yes", stack], environment, timeout_s=60, quiet=True)
     with progress.step(f"pulumi destroy of stack {stack}"):
         _pulumi(["destroy", "--yes", "--skip-preview", "--stack", stack], environment, timeout_s=DESTROY_TIMEOUT_S)
 
 
 def forget(stack: str, environment: Mapping[str, str], progress: Progress) -> None:
-    """Drop what the backend knows of a stack whose cluster is gone with all that it made. Idempotent."""
-    if stack in _stacks(environment):
-        progress.say(f"The stack {stack} went with the former cluster")
+    """Remove the state of a stack after its cluster was deleted, keeping its config file. Idempotent."""
+    if stack in _list_stacks(environment):
+        progress.log(f"Removing the state of stack {stack}: its resources were deleted with the previous cluster")
         _pulumi(["stack", "rm", "--force", "--preserve-config", "--yes", stack], environment, timeout_s=60, quiet=True)
 
 
-def others(stack: str, backend: Path) -> list[str]:
-    """The other stacks in the local backend, made by hand in the environment of `make env`. Needs no pulumi."""
+def other_stacks(stack: str, backend: Path) -> list[str]:
+    """Return the names of all stacks in the file backend except `stack`. Does not need the pulumi binary."""
     return sorted({path.stem for path in (backend / ".pulumi" / "stacks").glob("*/*.json")} - {stack})
 
 
-def table(environment: Mapping[str, str], stack: str | None = None) -> None:
-    """Print the status table that `make status` prints: of all instances, or of one stack's.
-
-    Raises nothing where it fails: it says so itself.
-    """
-    of_stack = ["--stack", stack] if stack else []
-    command = [sys.executable, "-m", "valkeyctl", "status", *of_stack]
+def print_status(environment: Mapping[str, str], stack: str | None = None) -> None:
+    """Run `valkeyctl status` for one stack, or for all instances. A failure is printed, not raised."""
+    stack_option = ["--stack", stack] if stack else []
+    command = [sys.executable, "-m", "valkeyctl", "status", *stack_option]
     subprocess.run(command, cwd=CHECKOUT, env=dict(environment), check=False)
 
 
 def how_to_connect(stack: str, environment: Mapping[str, str]) -> str:
-    """Commands, to be pasted, that lead a person to each instance of the stack."""
+    """Read the stack's outputs and return instructions for connecting to each instance."""
     text = _pulumi(["stack", "output", "--json", "--stack", stack], environment, timeout_s=60, quiet=True)
-    return connections(json.loads(text))
+    return format_connections(json.loads(text))
 
 
-def connections(outputs: Mapping[str, Any]) -> str:
-    """The same, from the outputs of the stack. Pure."""
-    lines = ["", 'A shell for the local stack and cluster:   eval "$(make -s env)"', ""]
+def format_connections(outputs: Mapping[str, Any]) -> str:
+    """Format connection instructions for each instance in the stack outputs."""
+    lines = ["", 'To use kubectl and pulumi with the local cluster:   eval "$(make -s env)"', ""]
     for name, instance in sorted(outputs.items()):
         if isinstance(instance, dict) and "secretName" in instance:
-            lines += _connect_to(name, instance)
+            lines += _connection_lines(name, instance)
     return "\n".join(lines)
 
 
-def _connect_to(name: str, instance: Mapping[str, Any]) -> list[str]:
+def _connection_lines(name: str, instance: Mapping[str, Any]) -> list[str]:
     namespace, secret, key = instance["namespace"], instance["secretName"], instance["secretKey"]
-    # A cluster has a primary for each shard, a dataset has one. One that was made paused has none yet.
+    # The cluster topology has one primary per shard; the others have one. An instance created paused has none.
     pod = next(iter(instance.get("primaries", {}).values()), instance.get("primary"))
-    prompt = f"  kubectl -n {namespace} exec -it {pod} -c server -- sh /etc/valkey/cli.sh"
+    cli_command = f"  kubectl -n {namespace} exec -it {pod} -c server -- sh /etc/valkey/cli.sh"
     return [
-        f"Instance {name}: inside the cluster at {instance['endpoints']['uri']}",
-        *(("A prompt on it, signed in:", prompt) if pod else ()),
-        f"Its password, which only the Secret {secret} has:",
+        f"Instance {name}: reachable inside the cluster at {instance['endpoints']['uri']}",
+        *(("Open an authenticated valkey-cli session:", cli_command) if pod else ()),
+        f"Read the password from Secret {secret}:",
         f"  kubectl -n {namespace} get secret {secret} -o jsonpath='{{.data.{key}}}' | base64 -d",
         "",
     ]
 
 
-def _stacks(environment: Mapping[str, str]) -> list[str]:
+def _list_stacks(environment: Mapping[str, str]) -> list[str]:
     listed = json.loads(_pulumi(["stack", "ls", "--json"], environment, timeout_s=60, quiet=True))
-    # A file backend lists stacks as organization/project/stack or by the bare name, after its layout.
+    # Depending on its layout, a file backend lists stacks as organization/project/stack or by the bare name.
     return [str(entry["name"]).rsplit("/", 1)[-1] for entry in listed]
 
 
-def _interrupted(stack: str, environment: Mapping[str, str]) -> bool:
-    """Whether a lock of the file backend is left from a pulumi that is gone."""
+def _is_locked(stack: str, environment: Mapping[str, str]) -> bool:
+    """Return whether the file backend has a lock file for the stack."""
     url = environment.get("PULUMI_BACKEND_URL", "")
     if not url.startswith("file://"):
         return False
@@ -116,7 +113,7 @@ def _interrupted(stack: str, environment: Mapping[str, str]) -> bool:
 def _pulumi(arguments: list[str], environment: Mapping[str, str], *, timeout_s: float, quiet: bool = False) -> str:
     command = ["pulumi", *arguments, "--non-interactive"]
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             command,
             cwd=CHECKOUT,
             env=dict(environment),
@@ -127,9 +124,9 @@ def _pulumi(arguments: list[str], environment: Mapping[str, str], *, timeout_s: 
         )
     except subprocess.TimeoutExpired as error:
         raise LocalError(
-            f"`{' '.join(command)}` took longer than {timeout_s:.0f} s and was ended; the next `make up` resumes it."
+            f"`{' '.join(command)}` timed out after {timeout_s:.0f} s", fix="run `make up` again to resume"
         ) from error
-    if done.returncode:
-        said = f":\n{done.stdout}{done.stderr}" if quiet else "; it says above why"
-        raise LocalError(f"`{' '.join(command)}` ended with exit code {done.returncode}{said}")
-    return done.stdout or ""
+    if result.returncode:
+        cause = f"{result.stdout}{result.stderr}".strip() if quiet else "see the output of pulumi above"
+        raise LocalError(f"`{' '.join(command)}` exited with code {result.returncode}", cause=cause)
+    return result.stdout or ""

@@ -1,6 +1,6 @@
 #!/bin/sh
-# The status of the instances on a Kubernetes: the one of the shell's KUBECONFIG, else the local one while there is one,
-# else that of kubectl. STACK: only those of this stack. CONTEXT: one of the kubeconfig's, which is then a person's own.
+# Show the status of the Valkey instances. Uses $KUBECONFIG if set, then the local cluster if it exists, then kubectl's
+# default kubeconfig. STACK limits the output to one stack. CONTEXT selects a context in the user's own kubeconfig.
 set -eu
 cd "$(dirname "$0")/.."
 if [ -z "${KUBECONFIG:-}${CONTEXT:-}" ] && [ -f "$("$PY" -c 'from local import paths; print(paths.kubeconfig())')" ]; then

@@ -1,28 +1,28 @@
-"""The programs that the local platform runs: found on PATH in the right version, or built into the cache."""
+"""The binaries that the local cluster and stack need: found on PATH in a supported version, or built and cached."""
 
 import os
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from dataclasses import dataclass
 from pathlib import Path
 
-from .cache import key_of, make_once
+from .cache import cache_key, make_once
 from .paths import bin_dir
 from .progress import Progress
-from .toolchain import ambient, build, golang, plugin, recipes
+from .toolchain import build, golang, host_tools, plugin, recipes
 from .toolchain.recipes import Recipe
 
-_BUILDS_AT_ONCE = 2  # A download or a link of one leaves a core to the compiler of the other.
+_MAX_PARALLEL_BUILDS = 2  # While one build downloads or links, the other can use the CPU to compile.
 
 
 @dataclass(frozen=True)
 class Tools:
-    """Where each program is. All paths are absolute."""
+    """Absolute paths of all required binaries."""
 
     bin: Path
-    """The one folder to put at the front of PATH: all that was built. `pulumi` finds its language host there."""
+    """Directory of the built tools, to prepend to PATH. `pulumi` finds its language host there."""
     pulumi: Path
     provider: Path
-    """Pulumi's provider for Kubernetes; see toolchain.plugin.provide."""
+    """Pulumi's Kubernetes provider; see `toolchain.plugin.install`."""
     kubectl: Path
     kube_apiserver: Path
     kube_controller_manager: Path
@@ -35,26 +35,26 @@ class Tools:
 
 
 def ensure(progress: Progress) -> Tools:
-    """Find or build every program. Idempotent; milliseconds when all is there, at most 25 minutes from nothing.
+    """Find or build all tools. Idempotent; takes milliseconds when cached and up to 25 minutes otherwise.
 
-    Raises LocalError, which names the log, where a build fails.
+    Raises BuildError, which includes the log path, if a build fails.
     """
-    found = _found()
-    needed = _needed(found)
-    _build(_missing(needed), progress)
-    return _tools(found, needed)
+    found = _find_host_tools()
+    needed = _required_recipes(found)
+    _build(_not_cached(needed), progress)
+    return _resolve_paths(found, needed)
 
 
 def present() -> Tools | None:
-    """Every program as `ensure` finds it; None where one of them would have to be built first."""
-    found = _found()
-    needed = _needed(found)
-    return None if _missing(needed) else _tools(found, needed)
+    """Return the same as `ensure`, or None if any tool would have to be built first."""
+    found = _find_host_tools()
+    needed = _required_recipes(found)
+    return None if _not_cached(needed) else _resolve_paths(found, needed)
 
 
-def _tools(found: dict[str, Path], needed: list[Recipe]) -> Tools:
-    folder = _assemble(needed)
-    # What was found on PATH goes before what a build brings along: kubectl is a part of the Kubernetes build.
+def _resolve_paths(found: dict[str, Path], needed: list[Recipe]) -> Tools:
+    folder = _link_bin_dir(needed)
+    # Prefer host tools over built ones. This matters for kubectl, which the Kubernetes build always includes.
     programs = {program: folder / program for recipe in needed for program in recipe.programs} | found
     if recipes.PROVIDER in needed:
         programs[recipes.PROVIDER.name] = build.entry_of(recipes.PROVIDER) / recipes.PROVIDER.name
@@ -74,41 +74,41 @@ def _tools(found: dict[str, Path], needed: list[Recipe]) -> Tools:
     )
 
 
-def _found() -> dict[str, Path]:
-    """The programs that this machine has on PATH in a version that will do, by name."""
+def _find_host_tools() -> dict[str, Path]:
+    """Return the tools that the host already has in a supported version, by program name."""
     found: dict[str, Path] = {}
-    singles = (ambient.PULUMI, ambient.ETCD, ambient.COREDNS, ambient.KUBE_ROUTER)
-    for wanted in singles:
-        if path := ambient.find(wanted):
-            found[wanted.program] = path
-    if servers := ambient.find_all(ambient.KUBERNETES):  # All of one version, or none.
+    standalone = (host_tools.PULUMI, host_tools.ETCD, host_tools.COREDNS, host_tools.KUBE_ROUTER)
+    for requirement in standalone:
+        if path := host_tools.find(requirement):
+            found[requirement.program] = path
+    if servers := host_tools.find_all(host_tools.KUBERNETES):  # All from the same minor version, or none.
         found |= servers
-    if path := ambient.find(ambient.KUBECTL):
-        found[ambient.KUBECTL.program] = path
+    if path := host_tools.find(host_tools.KUBECTL):
+        found[host_tools.KUBECTL.program] = path
     if path := plugin.installed():
         found[recipes.PROVIDER.name] = path
     if path := _language_host(found.get("pulumi")):
-        found[ambient.LANGUAGE_HOST] = path
+        found[host_tools.LANGUAGE_HOST] = path
     return found
 
 
 def _language_host(pulumi: Path | None) -> Path | None:
-    """The official language host: on PATH, or where the official distribution has it, beside `pulumi`."""
-    beside = pulumi.resolve().parent / ambient.LANGUAGE_HOST if pulumi else None
-    return ambient.program_on_path(ambient.LANGUAGE_HOST) or (beside if beside and beside.exists() else None)
+    """Find the official Python language host on PATH, or next to `pulumi` as in the official distribution."""
+    sibling = pulumi.resolve().parent / host_tools.LANGUAGE_HOST if pulumi else None
+    return host_tools.program_on_path(host_tools.LANGUAGE_HOST) or (sibling if sibling and sibling.exists() else None)
 
 
-def _needed(found: dict[str, Path]) -> list[Recipe]:
-    """What has to be built, the longest build first."""
-    needed = [recipe for recipe in recipes.TOOLS_TO_RUN if not _provided(recipe, found)]
+def _required_recipes(found: dict[str, Path]) -> list[Recipe]:
+    """Return the recipes for the tools that the host does not provide, longest build first."""
+    needed = [recipe for recipe in recipes.TOOLS_TO_RUN if not _provided_by_host(recipe, found)]
     return sorted(needed, key=lambda recipe: -recipe.cost_s)
 
 
-def _missing(needed: list[Recipe]) -> list[Recipe]:
+def _not_cached(needed: list[Recipe]) -> list[Recipe]:
     return [recipe for recipe in needed if not build.entry_of(recipe).exists()]
 
 
-def _provided(recipe: Recipe, found: dict[str, Path]) -> bool:
+def _provided_by_host(recipe: Recipe, found: dict[str, Path]) -> bool:
     programs = recipe.links or (recipe.name,)
     return all(program in found for program in programs)
 
@@ -119,8 +119,8 @@ def _build(missing: list[Recipe], progress: Progress) -> None:
     go = golang.find(progress)
     total_s = sum(recipe.cost_s for recipe in missing)
     names = ", ".join(recipe.name for recipe in missing)
-    progress.say(f"Building {names} with {go.version}; from nothing that takes up to {total_s // 60 + 1} minutes")
-    executor = ThreadPoolExecutor(max_workers=_BUILDS_AT_ONCE)
+    progress.log(f"Building {names} with {go.version}; a first build takes up to {total_s // 60 + 1} minutes")
+    executor = ThreadPoolExecutor(max_workers=_MAX_PARALLEL_BUILDS)
     try:
         builds = [
             executor.submit(build.ensure, recipe, go, progress, label=f"[{n}/{len(missing)}] Building {recipe.name}")
@@ -133,17 +133,17 @@ def _build(missing: list[Recipe], progress: Progress) -> None:
         executor.shutdown(cancel_futures=True)
 
 
-def _assemble(needed: list[Recipe]) -> Path:
-    """One folder with hard links to all that was built: a program finds what belongs to it in its own folder."""
+def _link_bin_dir(needed: list[Recipe]) -> Path:
+    """Hard-link the built tools into one directory, because pulumi finds its helpers next to its own binary."""
     entries = {recipe: build.entry_of(recipe) for recipe in needed if recipe is not recipes.PROVIDER}
-    folder = bin_dir(key_of(sorted(entry.name.encode() for entry in entries.values())))
+    folder = bin_dir(cache_key(sorted(entry.name.encode() for entry in entries.values())))
 
-    def make(workplace: Path) -> None:
-        made = workplace / folder.name
-        made.mkdir()
+    def make(work_dir: Path) -> None:
+        staged = work_dir / folder.name
+        staged.mkdir()
         for recipe, entry in entries.items():
             for program in recipe.programs:
-                os.link(entry / program, made / program)
+                os.link(entry / program, staged / program)
 
     make_once(folder, make)
     return folder

@@ -1,18 +1,22 @@
-"""The local Kubernetes: a control plane and three nodes, each a *machine* of its own.
+"""The local Kubernetes cluster: a control plane and three nodes, each in its own *machine*.
 
-A machine is a set of namespaces (network, mounts, processes, host name, IPC) held by one process 1, which runs the
-machine's services and ends with them. Whatever a node mounts, listens on, routes or filters exists only in there: to
-end process 1 is a power loss, it takes everything along, and the host has nothing to clean up but folders.
+A machine is a set of Linux namespaces (network, mount, PID, UTS, IPC) with an init process that supervises the
+machine's services. Its mounts, sockets, routes and firewall rules exist only in those namespaces. Killing the init
+process therefore acts like a power failure, and leaves only directories and cgroups to remove on the host.
 
-    layout        names, addresses and folders; everything else follows from them
-    machine       starting, ending and looking at a machine; init/ is its process 1
-    cgroups       the control groups of the machines, v1 and v2
-    network       the links and routes between the machines and to the host
-    pki           certificates; kubeconfigs who may use them
-    control_plane, node, addons, desired   what runs where, as plain data
-    volumes       the provisioner of dynamic volumes, a service of the control plane
-    store         container images, unpacked once and shared by all nodes
-    bring_up, health, faults, teardown   what the commands do
+    layout                names, addresses and directories
+    machine, init/        starting, stopping and inspecting a machine; its init process
+    cgroups               the machines' cgroups, v1 and v2
+    network               links and routes between the machines and the host
+    pki, kubeconfigs      certificates, and the kubeconfigs that use them
+    control_plane, node   the services and configuration files of each machine
+    addons, desired       the add-on manifests; the complete desired state
+    volumes               the dynamic volume provisioner
+    store                 container images, unpacked once and shared by all nodes
+    preflight, health     checks of the host and of the running cluster
+    kube_proxy_watchdog   restarts a kube-proxy that is stuck after a node starts
+    bring_up, teardown    `up` and `down`
+    faults                node failures and network cuts
 
-This file imports nothing: process 1 of a machine, which has the standard library alone, passes through it.
+This file must not import anything: the init process imports this package with only the standard library available.
 """

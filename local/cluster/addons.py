@@ -1,4 +1,4 @@
-"""The objects that a new cluster is given. Pure."""
+"""Add-on manifests for a new cluster: the DNS Service, the default StorageClass and RBAC rules."""
 
 from pathlib import Path
 from string import Template
@@ -12,6 +12,7 @@ _MANIFESTS = Path(__file__).with_name("addons.yaml")
 
 
 def manifests(layout: Layout) -> list[dict[str, Any]]:
+    """Return the objects in addons.yaml, with the cluster's addresses and names substituted."""
     text = Template(_MANIFESTS.read_text()).substitute(
         dns_service=str(DNS_SERVICE),
         dns_endpoint=str(layout.control_plane_address),

@@ -1,4 +1,4 @@
-# What every cluster has beside Kubernetes itself: a name service, a default storage class, and the rights of what makes them.
+# Cluster add-ons: the DNS Service, the default StorageClass, and RBAC for CoreDNS, kube-router and the provisioner.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: coredns}
@@ -19,7 +19,7 @@ metadata:
   namespace: kube-system
   labels: {k8s-app: kube-dns, kubernetes.io/name: CoreDNS}
 spec:
-  # No selector: CoreDNS runs in the control plane, so that names are found whichever node is down.
+  # No selector: CoreDNS runs in the control plane, so DNS keeps working when any node is down.
   clusterIP: $dns_service
   ports:
     - {name: dns, port: 53, protocol: UDP, targetPort: 53}

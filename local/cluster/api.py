@@ -1,4 +1,4 @@
-"""The few calls of the Kubernetes API that the platform itself makes, as its administrator."""
+"""A minimal Kubernetes API client that authenticates as the cluster administrator."""
 
 import http.client
 import json
@@ -15,24 +15,24 @@ FIELD_MANAGER = "valkey-local"
 
 
 class ApiError(Exception):
-    """The API server can't be reached, or it refused."""
+    """The API server is unreachable or returned an error status."""
 
 
 @dataclass(frozen=True)
 class Api:
-    """The API server of one cluster. Each call is a connection of its own: they are few, and some come too early."""
+    """A client for one API server. It opens a connection per request, since the server may still be starting."""
 
     address: str
     pki: Path
     timeout_s: float = 10.0
 
     def get(self, path: str) -> Any:
-        """The answer as JSON, or as text where it is no JSON. Raises ApiError."""
+        """Return the response as parsed JSON, or as text if it is not JSON. Raises ApiError."""
         return self._call("GET", path)
 
     def apply(self, manifest: Mapping[str, Any]) -> None:
-        """Server-side apply: create it or bring it to what is declared. Idempotent. Raises ApiError."""
-        path = f"{path_of(manifest)}?fieldManager={FIELD_MANAGER}&force=true"
+        """Create or update an object with a forced server-side apply. Idempotent. Raises ApiError."""
+        path = f"{object_path(manifest)}?fieldManager={FIELD_MANAGER}&force=true"
         self._call("PATCH", path, json.dumps(manifest), {"Content-Type": "application/apply-patch+yaml"})
 
     def delete(self, path: str) -> None:
@@ -46,21 +46,21 @@ class Api:
             try:
                 connection.request(method, path, body, dict(headers or {}))
                 response = connection.getresponse()
-                answer = response.read().decode()
+                text = response.read().decode()
             finally:
                 connection.close()
         except (OSError, http.client.HTTPException) as error:
-            raise ApiError(f"the API server at {self.address}:{API_PORT} doesn't answer: {error}") from error
+            raise ApiError(f"cannot reach the API server at {self.address}:{API_PORT}: {error}") from error
         if response.status >= 300:
-            raise ApiError(f"{method} {path}: {response.status} {_message(answer)}")
+            raise ApiError(f"{method} {path}: {response.status} {_error_message(text)}")
         try:
-            return json.loads(answer)
+            return json.loads(text)
         except ValueError:
-            return answer
+            return text
 
 
-def path_of(manifest: Mapping[str, Any]) -> str:
-    """The path of an object in the API."""
+def object_path(manifest: Mapping[str, Any]) -> str:
+    """Return the API path of the object that a manifest describes."""
     version, kind = str(manifest["apiVersion"]), str(manifest["kind"])
     metadata = manifest["metadata"]
     prefix = f"/apis/{version}" if "/" in version else f"/api/{version}"
@@ -69,8 +69,8 @@ def path_of(manifest: Mapping[str, Any]) -> str:
     return f"{prefix}{namespace}/{plural}/{metadata['name']}"
 
 
-def _message(answer: str) -> str:
+def _error_message(text: str) -> str:
     try:
-        return str(json.loads(answer)["message"])
+        return str(json.loads(text)["message"])
     except (ValueError, KeyError, TypeError):
-        return answer.strip()[:300]
+        return text.strip()[:300]

@@ -1,9 +1,9 @@
-"""The control groups of a cluster's machines, on hosts of version 1 (one hierarchy a controller) and 2 (one for all).
+"""The cgroups of a cluster's machines, on cgroup v1 and v2 hosts.
 
-    <cluster>/<machine>/system      what process 1 of the machine runs
-    <cluster>/<machine>/kubepods    the kubelet's, with a group for each Pod
+    <cluster>/<machine>/system      the machine's init process and services
+    <cluster>/<machine>/kubepods    Pods, managed by the kubelet
 
-Whoever is in one of them was started by the cluster: that is how every process of it is found, and none but its own.
+Cgroup membership identifies exactly the processes that belong to the cluster.
 """
 
 import contextlib
@@ -20,126 +20,133 @@ from ..errors import LocalError
 
 ROOT = Path("/sys/fs/cgroup")
 _CPU_SHARE = 10
-"""How many ordinary processes of the host the whole cluster counts for: others on all cores must not starve it."""
+"""CPU weight of the whole cluster, as a multiple of the default, so that a busy host does not starve it."""
 
 
 @dataclass(frozen=True)
 class CgroupTree:
-    """All control groups under one name, in each hierarchy that the host has."""
+    """The cgroups of one cluster, in every hierarchy of the host.
+
+    Methods with an optional `machine` act on the whole cluster if it is None.
+    """
 
     cluster: str
 
     @cached_property
     def unified(self) -> bool:
-        """Whether the host has version 2 alone."""
+        """Whether the host uses only cgroup v2."""
         return (ROOT / "cgroup.controllers").exists()
 
     @cached_property
     def hierarchies(self) -> tuple[Path, ...]:
         if self.unified:
             return (ROOT,)
-        return tuple(sorted(set(mounted(Path("/proc/self/mountinfo").read_text()))))
+        return tuple(sorted(set(mount_points(Path("/proc/self/mountinfo").read_text()))))
 
     def create(self, machine: str) -> tuple[Path, ...]:
-        """Make a machine's groups. Returns the files by which a process joins `system`. Idempotent."""
+        """Create a machine's `system` cgroups and return their `cgroup.procs` files. Idempotent. Raises LocalError."""
         if not self.hierarchies:
-            raise LocalError(f"no control groups are mounted under {ROOT}; the nodes need them to run containers")
+            raise LocalError(
+                f"no cgroup hierarchy is mounted under {ROOT}",
+                fix="mount the cgroup filesystem; the nodes need it to run containers",
+            )
         for hierarchy in self.hierarchies:
             path = hierarchy
             for part in (self.cluster, machine, "system"):
                 if self.unified:
-                    _pass_controllers_on(path)
+                    _enable_subtree_controllers(path)
                 path = path / part
                 try:
                     path.mkdir(exist_ok=True)
                 except OSError as error:
-                    raise LocalError(f"the control group {path} can't be made: {_and_what_to_do(error)}") from error
+                    raise LocalError(f"cannot create cgroup {path}", cause=str(error), fix=_fix_for(error)) from error
                 _inherit_cpuset(path)
-            # Below it all is as on any node: what that runs itself counts for one, its Pods for its processors. More
-            # than that, and a server waits for a tenth of a second whenever a Pod starts beside it.
-            _weigh(hierarchy / self.cluster, _CPU_SHARE)
+            # Only the cluster's root gets extra weight. Raising the weight of `system` would stall Valkey servers for
+            # about 100 ms whenever a Pod starts on the same node.
+            _set_cpu_weight(hierarchy / self.cluster, _CPU_SHARE)
         return tuple(hierarchy / self.cluster / machine / "system" / "cgroup.procs" for hierarchy in self.hierarchies)
 
     def processes(self, machine: str | None = None) -> set[int]:
-        """The host's ids of all processes in the cluster's groups, or in those of one machine."""
+        """Return the host PIDs of all processes in the cgroups."""
         found: set[int] = set()
-        for top in self._tops(machine):
-            for folder in _depth_first(top):
+        for root in self._roots(machine):
+            for folder in _depth_first(root):
                 with contextlib.suppress(OSError):
                     found |= {int(pid) for pid in (folder / "cgroup.procs").read_text().split()}
         return found
 
     def kill(self, machine: str | None = None, *, deadline_s: float = 90.0) -> None:
-        """End every process in the groups, at once. Raises LocalError if one is still there at the deadline."""
+        """Send SIGKILL to all processes in the cgroups. Raises LocalError if any remains after `deadline_s` seconds."""
         self.thaw(machine)
-        until = time.monotonic() + deadline_s
-        while left := self.processes(machine):
-            if time.monotonic() > until:
-                raise LocalError(f"processes {sorted(left)} don't end although killed; see `ps -o pid,stat,wchan,args`")
-            for pid in left:
+        deadline = time.monotonic() + deadline_s
+        while remaining := self.processes(machine):
+            if time.monotonic() > deadline:
+                raise LocalError(
+                    f"processes {sorted(remaining)} did not exit after SIGKILL",
+                    fix="find out what blocks them with `ps -e -o pid,stat,wchan,args`",
+                )
+            for pid in remaining:
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
             time.sleep(0.02)
 
     def freeze(self, machine: str) -> None:
-        """Let no process of the machine run on, until it is thawed or killed."""
-        for top in self._tops(machine):
+        """Suspend all processes of the machine until it is thawed or killed."""
+        for root in self._roots(machine):
             if self.unified:
-                (top / "cgroup.freeze").write_text("1")
-            elif (top / "freezer.state").exists():
-                (top / "freezer.state").write_text("FROZEN")
+                (root / "cgroup.freeze").write_text("1")
+            elif (root / "freezer.state").exists():
+                (root / "freezer.state").write_text("FROZEN")
 
     def thaw(self, machine: str | None = None) -> None:
-        """Let frozen processes run on. Idempotent."""
-        for top in self._tops(machine):
-            for folder in _depth_first(top):
+        """Resume frozen processes. Idempotent."""
+        for root in self._roots(machine):
+            for folder in _depth_first(root):
                 for name, text in (("freezer.state", "THAWED"), ("cgroup.freeze", "0")):
                     with contextlib.suppress(OSError):
                         if (folder / name).exists():
                             (folder / name).write_text(text)
 
     def remove(self, machine: str | None = None, *, deadline_s: float = 30.0) -> None:
-        """Remove the groups; their processes have ended. Idempotent."""
-        until = time.monotonic() + deadline_s
-        for top in self._tops(machine):
-            for folder in _depth_first(top):
+        """Remove the cgroups, which must be empty. Idempotent. Raises LocalError after `deadline_s` seconds."""
+        deadline = time.monotonic() + deadline_s
+        for root in self._roots(machine):
+            for folder in _depth_first(root):
                 while folder.exists():
                     try:
                         folder.rmdir()
-                    except OSError as error:  # A process that has just ended may still be counted.
-                        if time.monotonic() > until:
-                            raise LocalError(
-                                f"the control group {folder} can't be removed: {error.strerror}"
-                            ) from error
+                    except OSError as error:  # A process that just exited may still count as a member.
+                        if time.monotonic() > deadline:
+                            raise LocalError(f"cannot remove cgroup {folder}", cause=str(error)) from error
                         time.sleep(0.02)
 
     def prune(self) -> None:
-        """Remove the cluster's own group where no machine is left in it."""
-        for top in self._tops(None):
+        """Remove the cluster's root cgroup if it contains no machine."""
+        for root in self._roots(None):
             with contextlib.suppress(OSError):
-                top.rmdir()
+                root.rmdir()
 
     def exists(self) -> bool:
-        return any(True for _ in self._tops(None))
+        return any(True for _ in self._roots(None))
 
-    def _tops(self, machine: str | None) -> Iterator[Path]:
+    def _roots(self, machine: str | None) -> Iterator[Path]:
         for hierarchy in self.hierarchies:
-            top = hierarchy / self.cluster / (machine or "")
-            if top.is_dir():
-                yield top
+            root = hierarchy / self.cluster / (machine or "")
+            if root.is_dir():
+                yield root
 
 
-def _weigh(group: Path, share: int) -> None:
-    """Let a group count for as many processes, where this hierarchy has to do with processors."""
+def _set_cpu_weight(group: Path, share: int) -> None:
+    """Set the CPU weight to `share` times the default, if this hierarchy has the cpu controller."""
     for name, weight in (("cpu.shares", 1024 * share), ("cpu.weight", 100 * share)):
         if (group / name).exists():
             (group / name).write_text(str(weight))
 
 
-def mounted(mountinfo: str) -> Iterator[Path]:
-    """Mount points of hierarchies under the usual root: those of version 1, and one of version 2 beside them, if any.
+def mount_points(mountinfo: str) -> Iterator[Path]:
+    """Yield the cgroup mount points below `ROOT` from the text of /proc/self/mountinfo.
 
-    That one has no controllers then, but runc makes groups in it as well.
+    This includes the v2 hierarchy of a hybrid host. It has no controllers, but runc creates cgroups in it too.
     """
     for line in mountinfo.splitlines():
         before, _, after = line.partition(" - ")
@@ -147,14 +154,14 @@ def mounted(mountinfo: str) -> Iterator[Path]:
             yield Path(before.split()[4])
 
 
-def _depth_first(top: Path) -> Iterator[Path]:
-    """The folder and all below it, children before parents."""
-    for folder, _, _ in os.walk(top, topdown=False):
+def _depth_first(root: Path) -> Iterator[Path]:
+    """Yield the directory and all its subdirectories, children before parents."""
+    for folder, _, _ in os.walk(root, topdown=False):
         yield Path(folder)
 
 
 def _inherit_cpuset(group: Path) -> None:
-    """A new group of version 1 has no processors and no memory nodes, and takes no process until it has."""
+    """Copy the parent's cpuset. A new v1 cgroup has no CPUs or memory nodes, and accepts no process until it does."""
     if (group / "cgroup.controllers").exists():
         return
     for name in ("cpuset.cpus", "cpuset.mems"):
@@ -163,24 +170,28 @@ def _inherit_cpuset(group: Path) -> None:
             file.write_text((group.parent / name).read_text())
 
 
-def _pass_controllers_on(group: Path) -> None:
-    """Let the children of a group of version 2 have all controllers that it has itself."""
+def _enable_subtree_controllers(group: Path) -> None:
+    """Enable the controllers that the kubelet uses for the children of a v2 cgroup."""
     control = group / "cgroup.subtree_control"
-    wanted = set((group / "cgroup.controllers").read_text().split()) - set(control.read_text().split())
-    for controller in sorted(wanted & {"cpu", "cpuset", "io", "memory", "pids", "hugetlb"}):
+    disabled = set((group / "cgroup.controllers").read_text().split()) - set(control.read_text().split())
+    for controller in sorted(disabled & {"cpu", "cpuset", "io", "memory", "pids", "hugetlb"}):
         try:
             control.write_text(f"+{controller}")
         except OSError as error:
             raise LocalError(
-                f"the controller {controller} can't be given to the children of {group}: {_and_what_to_do(error)}"
+                f"cannot enable the {controller} controller in {control}", cause=str(error), fix=_fix_for(error)
             ) from error
 
 
-def _and_what_to_do(error: OSError) -> str:
-    """Both happen in containers. One with all rights still has its own processes where only groups may be."""
+def _fix_for(error: OSError) -> str:
+    """Return advice for a failed cgroup write, which usually means that this process runs in a container.
+
+    EBUSY occurs even in a privileged container: a v2 cgroup that contains processes cannot enable controllers for its
+    children.
+    """
     if error.errno != errno.EBUSY:
-        return f"{error.strerror}. In a container, start that one with --privileged"
+        return "if this is a container, start it with --privileged"
     return (
-        f"{error.strerror}. In a container, first move its processes to a group of their own: mkdir -p {ROOT}/init; "
+        f"if this is a container, first move its processes to a child cgroup:\nmkdir -p {ROOT}/init; "
         f"for p in $(cat {ROOT}/cgroup.procs); do echo $p >{ROOT}/init/cgroup.procs; done"
     )

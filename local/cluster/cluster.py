@@ -1,4 +1,4 @@
-"""One local cluster: its layout, its machines, and what it was made from."""
+"""A handle to one local cluster: its layout, its machines and its record on disk."""
 
 import json
 from dataclasses import dataclass
@@ -16,17 +16,17 @@ from .network import api_side
 
 @dataclass(frozen=True)
 class Record:
-    """What stands in the state folder of a cluster about how it was made."""
+    """Contents of cluster.json: the digest of the desired state and the subnet of the link to the host."""
 
     digest: str
     host_link: IPv4Network
     complete: bool
-    """Whether it was ever seen to be in order; before that, nothing in it is worth keeping."""
+    """Whether the cluster has ever been healthy. Until then it holds no data worth keeping."""
 
 
 @dataclass(frozen=True)
 class Cluster:
-    """The cluster whose state is in one folder, whether it exists or not."""
+    """The cluster that belongs to one state directory. It may not exist yet."""
 
     layout: Layout
 
@@ -45,14 +45,14 @@ class Cluster:
     def machine(self, name: str) -> Machine:
         return Machine(name, self.layout.machine_folder(name), self.cgroups)
 
-    def machine_of(self, node: Node) -> Machine:
+    def node_machine(self, node: Node) -> Machine:
         return self.machine(node.name)
 
     def record(self) -> Record | None:
-        """None where there is no cluster, or one that isn't known to be of any use."""
+        """Read cluster.json. Returns None if it is missing or invalid."""
         try:
-            written = json.loads(self.layout.record.read_text())
-            return Record(written["digest"], IPv4Network(written["host_link"]), bool(written["complete"]))
+            content = json.loads(self.layout.record.read_text())
+            return Record(content["digest"], IPv4Network(content["host_link"]), bool(content["complete"]))
         except (OSError, ValueError, KeyError, TypeError):
             return None
 
@@ -65,16 +65,16 @@ class Cluster:
 
 
 def current() -> Cluster:
-    """The cluster of this user and environment."""
+    """Return the cluster for the current user and `XDG_STATE_HOME`."""
     return Cluster(Layout(paths.state_dir()))
 
 
 def write_if_changed(path: Path, text: str, mode: int = 0o600) -> None:
-    """Whole or not at all, and not at all where it stands already."""
+    """Write the file atomically, unless it already has this content."""
     if path.exists() and path.read_text() == text:
         return
     path.parent.mkdir(parents=True, exist_ok=True)
-    new = path.with_name(f".{path.name}.new")
-    new.touch(mode=mode)
-    new.write_text(text)
-    new.replace(path)
+    temp_file = path.with_name(f".{path.name}.new")
+    temp_file.touch(mode=mode)
+    temp_file.write_text(text)
+    temp_file.replace(path)

@@ -1,11 +1,14 @@
-"""What runs in the control plane's machine: etcd, the API server, its two controllers, DNS, and the volumes. Pure."""
+"""Desired state of the control plane machine.
+
+It runs etcd, kube-apiserver, kube-controller-manager, kube-scheduler, CoreDNS and the volume provisioner.
+"""
 
 import json
 import os
 from pathlib import Path
 
 from ..tools import Tools
-from .kubeconfigs import of_component
+from .kubeconfigs import for_component
 from .layout import (
     API_PORT,
     CLUSTER_DOMAIN,
@@ -19,8 +22,10 @@ from .layout import (
 from .machine import Service, Spec
 
 _ETCD = "127.0.0.1:2379"
-_NOT_SERVING = ("--secure-port=0", "--profiling=false")
-"""Nobody asks the two controllers for anything, and each certificate to serve with takes one of the host's watchers."""
+_DISABLE_SERVING = ("--secure-port=0", "--profiling=false")
+"""Disables HTTPS on the controller manager and scheduler. It is unused, and each serving certificate takes an inotify
+instance.
+"""
 _API_LOCAL = f"tcp:127.0.0.1:{API_PORT}"
 
 
@@ -33,7 +38,7 @@ def spec(layout: Layout, keep: tuple[str, ...]) -> Spec:
         folders=("/run/tmp",),
         sysctls={
             "/proc/sys/net/ipv4/ip_forward": "0",
-            # What the nodes send one another passes through the bridge, and is none of this machine's packet filter.
+            # Traffic between nodes crosses the bridge and must bypass this machine's netfilter rules.
             "/proc/sys/net/bridge/bridge-nf-call-iptables": "0",
             "/proc/sys/net/bridge/bridge-nf-call-ip6tables": "0",
             "/proc/sys/net/bridge/bridge-nf-call-arptables": "0",
@@ -46,11 +51,11 @@ def spec(layout: Layout, keep: tuple[str, ...]) -> Spec:
 
 
 def files(layout: Layout) -> dict[Path, str]:
-    """Configuration files by path."""
+    """Return the contents of the configuration files, by path."""
     folder = layout.machine_folder(CONTROL_PLANE) / "etc"
     components = ("kube-controller-manager", "kube-scheduler", "coredns")
     return {
-        **{folder / f"{name}.kubeconfig": of_component(layout, name) for name in components},
+        **{folder / f"{name}.kubeconfig": for_component(layout, name) for name in components},
         folder / "Corefile": _corefile(layout, folder / "coredns.kubeconfig"),
         folder / "volumes.json": _volume_settings(layout),
     }
@@ -69,13 +74,13 @@ def services(layout: Layout, tools: Tools, python: str) -> tuple[Service, ...]:
 
 
 def environment() -> dict[str, str]:
-    """Of every service: nothing of the caller's own, so that the same cluster comes out wherever it is started."""
+    """Return the environment of every service. It inherits nothing from the caller's shell."""
     return {
         "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
         "HOME": "/run",
         "TMPDIR": "/run/tmp",
         "LC_ALL": "C.UTF-8",
-        # On a machine that does everything else too, processors are scarcer than memory.
+        # Trade memory for CPU, which is scarcer on a shared host.
         "GOGC": "200",
     }
 
@@ -91,7 +96,7 @@ def _etcd(tools: Tools, folder: Path) -> Service:
         f"--advertise-client-urls=http://{_ETCD}",
         "--listen-peer-urls=http://127.0.0.1:2380",
         "--auto-compaction-retention=10m",
-        # Only a crash of the whole machine could lose what was written, and then the cluster is built anew.
+        # Only a host crash can lose unsynced writes, and the cluster can be recreated after one.
         "--unsafe-no-fsync",
         "--log-level=warn",
     ]
@@ -137,7 +142,7 @@ def _controller_manager(layout: Layout, tools: Tools, folder: Path) -> Service:
         "--leader-elect=false",
         "--kube-api-qps=300",
         "--kube-api-burst=600",
-        *_NOT_SERVING,
+        *_DISABLE_SERVING,
     ]
     return _service("kube-controller-manager", tools.kube_controller_manager, arguments, needs=(_API_LOCAL,))
 
@@ -148,7 +153,7 @@ def _scheduler(tools: Tools, folder: Path) -> Service:
         "--leader-elect=false",
         "--kube-api-qps=300",
         "--kube-api-burst=600",
-        *_NOT_SERVING,
+        *_DISABLE_SERVING,
     ]
     return _service("kube-scheduler", tools.kube_scheduler, arguments, needs=(_API_LOCAL,))
 
@@ -158,7 +163,7 @@ def _coredns(tools: Tools, folder: Path) -> Service:
 
 
 def _corefile(layout: Layout, kubeconfig: Path) -> str:
-    """The settings that kubeadm gives a cluster, but that names outside are unknown, as nobody could reach them."""
+    """Return a Corefile like kubeadm's, except that external names return NXDOMAIN: Pods have no external network."""
     return f"""\
 {CLUSTER_DOMAIN}:53 in-addr.arpa:53 ip6.arpa:53 {{
     bind {layout.control_plane_address}
@@ -205,7 +210,7 @@ def _volume_settings(layout: Layout) -> str:
         "provisioner": VOLUME_PROVISIONER,
         "storage_class": STORAGE_CLASS,
         "node_folder": NODE_VOLUMES,
-        # /var of a node is this folder of its machine.
+        # A node's /var is the `var` subdirectory of its machine directory.
         "host_folders": {node.name: f"{layout.machine_folder(node.name)}{NODE_VOLUMES}" for node in layout.nodes},
     }
     return json.dumps(settings, indent=1)

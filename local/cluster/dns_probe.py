@@ -1,4 +1,4 @@
-"""`dns_probe.py SERVER NAME` prints the first address that this server has for a name, or why there is none."""
+"""A DNS probe. `dns_probe.py SERVER NAME` prints the first A record for NAME, or the reason why there is none."""
 
 import secrets
 import socket
@@ -8,40 +8,40 @@ import sys
 _TIMEOUT_S = 3.0
 
 
-def question(name: str, number: int) -> bytes:
-    """A query for the IPv4 address of a name (RFC 1035)."""
+def encode_query(name: str, query_id: int) -> bytes:
+    """Encode a DNS query for the A record of `name` (RFC 1035)."""
     labels = b"".join(bytes([len(part)]) + part.encode() for part in name.split("."))
-    return struct.pack("!6H", number, 0x0100, 1, 0, 0, 0) + labels + b"\0" + struct.pack("!2H", 1, 1)
+    return struct.pack("!6H", query_id, 0x0100, 1, 0, 0, 0) + labels + b"\0" + struct.pack("!2H", 1, 1)
 
 
-def address(answer: bytes, asked: bytes) -> str | None:
-    """The first address in an answer; None when it has none. The server repeats the question, then answers it."""
-    count = struct.unpack("!H", answer[6:8])[0]
-    if answer[3] & 0x0F or count == 0:
+def parse_address(response: bytes, query: bytes) -> str | None:
+    """Return the first IPv4 address in a response, or None. The answer section follows a copy of the query."""
+    count = struct.unpack("!H", response[6:8])[0]
+    if response[3] & 0x0F or count == 0:
         return None
-    at = len(asked)
+    offset = len(query)
     for _ in range(count):
-        at += 2 if answer[at] >= 0xC0 else answer.index(b"\0", at) - at + 1
-        kind, _, _, length = struct.unpack("!2HIH", answer[at : at + 10])
-        at += 10
-        if kind == 1:
-            return socket.inet_ntoa(answer[at : at + 4])
-        at += length
+        offset += 2 if response[offset] >= 0xC0 else response.index(b"\0", offset) - offset + 1
+        record_type, _, _, length = struct.unpack("!2HIH", response[offset : offset + 10])
+        offset += 10
+        if record_type == 1:
+            return socket.inet_ntoa(response[offset : offset + 4])
+        offset += length
     return None
 
 
 def main() -> None:
     server, name = sys.argv[1:]
-    asked = question(name, secrets.randbits(16))
+    query = encode_query(name, secrets.randbits(16))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
         udp.settimeout(_TIMEOUT_S)
         try:
             udp.connect((server, 53))
-            udp.send(asked)
-            answer = udp.recv(4096)
+            udp.send(query)
+            response = udp.recv(4096)
         except OSError as error:
-            sys.exit(f"{server} doesn't answer: {error}")
-    print(address(answer, asked) or f"{server} doesn't know the name")
+            sys.exit(f"no response from {server}: {error}")
+    print(parse_address(response, query) or f"{server} has no A record for {name}")
 
 
 if __name__ == "__main__":

@@ -1,18 +1,18 @@
-"""Faults that are played on purpose: nodes that go down or stand still, networks that are cut or lose packets.
+"""Fault injection: stopped, killed and frozen nodes, network partitions and packet loss.
 
-What is cut is kept in the cluster's state, so that a node that comes back is still cut off. `up` heals everything.
+Network cuts are stored in losses.json in the state directory, so they survive a node restart. `up` removes them.
 """
 
 import json
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass
 
-from ..errors import LocalError
+from ..errors import LocalError, NoClusterError
 from . import health, network
 from .cluster import Cluster, write_if_changed
+from .kube_proxy_watchdog import KubeProxyWatchdog
 from .layout import CONTROL_PLANE, Layout, Node
 from .machine import Machine
-from .mending import Mender
 from .node import KUBELET
 
 API = "api"
@@ -24,155 +24,163 @@ _START_TIMEOUT_S = 60.0
 
 @dataclass(frozen=True)
 class Loss:
-    """What is lost on the way from one machine to another."""
+    """Packet loss in one direction between two machines, which are identified by name."""
 
     sender: str
     receiver: str
-    """Names of machines."""
     percent: int
     keep_dns: bool = False
-    """Let names still be asked for and answered."""
+    """Whether DNS traffic is exempt."""
 
 
 # ---- nodes
 
 
 def stop_kubelet(cluster: Cluster, node: Node) -> None:
-    """End the kubelet of a node in good order. Its containers run on; nobody watches over them. Idempotent."""
-    cluster.machine_of(node).enable(KUBELET, on=False)
+    """Stop the node's kubelet gracefully. Its containers keep running. Idempotent."""
+    cluster.node_machine(node).enable(KUBELET, on=False)
 
 
 def power_off(cluster: Cluster, node: Node) -> None:
-    """The node is gone at once: its network first, so that not one packet tells of it. Idempotent."""
+    """Kill the node. It is disconnected first, so that peers receive no TCP FIN or RST. Idempotent."""
     if cluster.control_plane.pid() is not None:
-        network.unplug_node(node, cluster.control_plane)
-    cluster.machine_of(node).kill()
+        network.unlink_node(node, cluster.control_plane)
+    cluster.node_machine(node).kill()
 
 
 def freeze(cluster: Cluster, node: Node) -> None:
-    """No process of the node runs on, as in a virtual machine that is paused. Its kernel still answers the network."""
-    machine = cluster.machine_of(node)
-    machine.running()
+    """Suspend all processes of the node. The kernel still responds on its network interfaces."""
+    machine = cluster.node_machine(node)
+    machine.require_pid()
     cluster.cgroups.freeze(machine.name)
 
 
-def start(cluster: Cluster, node: Node) -> list[health.Fault]:
-    """Bring a node back from any of these, with the data that it had, and wait until it is in order.
+def start(cluster: Cluster, node: Node) -> list[health.Problem]:
+    """Recover a stopped, killed or frozen node with its data, and wait until it is healthy. Idempotent.
 
-    Returns what isn't in order after a minute, if anything. Cuts stay. Idempotent.
+    Network cuts remain in effect. Returns the problems that remain after a minute, if any.
     """
     record = cluster.record()
     if record is None:
-        raise LocalError("there is no local cluster; `python -m local up` makes one")
-    machine = cluster.machine_of(node)
+        raise NoClusterError
+    machine = cluster.node_machine(node)
     cluster.cgroups.thaw(machine.name)
     if machine.pid() is None:
-        machine.start_again()
+        machine.restart()
     for service, on in machine.enabled().items():
         if not on:
             machine.enable(service, on=True)
     network.link_node(cluster.layout, node, machine, cluster.control_plane)
-    _enforce(cluster, losses(cluster))
-    return health.wait(cluster, record, timeout_s=_START_TIMEOUT_S, only=node, unfinished=Mender(cluster))
+    _apply(cluster, losses(cluster))
+    return health.wait(cluster, record, timeout_s=_START_TIMEOUT_S, only=node, on_problems=KubeProxyWatchdog(cluster))
 
 
 # ---- networks
 
 
-def ends(layout: Layout, near: str, far: str) -> list[tuple[str, str, bool]]:
-    """The pairs of machines between which a cut is: (machine, machine, whether names are still answered).
+def resolve_pairs(layout: Layout, source: str, target: str) -> list[tuple[str, str, bool]]:
+    """Resolve the arguments of `cut` and `heal` to (machine, machine, keep_dns) tuples.
 
-    Names are those of nodes (`node1` or `1`), `api`, which spares DNS, `control-plane`, which doesn't, and for the
-    far end `others` (all other nodes) and `all` (those and the control plane). Raises LocalError for any other.
+    Each argument is a node (`node1` or `1`), `control-plane`, or `api` (the control plane except DNS). `target` may
+    also be `others` (all other nodes) or `all` (all other machines). Raises LocalError for an unknown name, or if both
+    arguments name the same machine.
     """
     names = [*(node.name for node in layout.nodes), CONTROL_PLANE]
-    short = {str(node.index): node.name for node in layout.nodes}
+    names_by_index = {str(node.index): node.name for node in layout.nodes}
 
-    def known(name: str) -> str:
-        name = short.get(name, name)
+    def resolve(name: str) -> str:
+        name = names_by_index.get(name, name)
         if name not in names and name != API:
-            raise LocalError(f"{name} is no machine; there are {', '.join([*names, API])}")
+            raise LocalError(f"unknown machine {name!r}", fix=f"use one of {', '.join([*names, API])}")
         return name
 
-    near = known(near)
-    nodes = [name for name in names if name not in (CONTROL_PLANE, near)]
-    far_names = {OTHERS: nodes, ALL: [name for name in names if name != near]}.get(far) or [known(far)]
-    pairs = [(_machine(near), _machine(name), API in (near, name)) for name in far_names]
+    source = resolve(source)
+    nodes = [name for name in names if name not in (CONTROL_PLANE, source)]
+    target_names = {OTHERS: nodes, ALL: [name for name in names if name != source]}.get(target) or [resolve(target)]
+    pairs = [(_machine_name(source), _machine_name(name), API in (source, name)) for name in target_names]
     if any(one == other for one, other, _ in pairs):
-        raise LocalError(f"{near} and {far} are the same machine")
+        raise LocalError(f"{source} and {target} are the same machine", fix="name two different machines")
     return pairs
 
 
-def cut(cluster: Cluster, near: str, far: str, *, percent: int = 100, one_way: bool = False) -> None:
-    """Lose packets between two machines and their Pods; with `one_way`, only what `near` sends. Idempotent.
+def cut(cluster: Cluster, source: str, target: str, *, percent: int = 100, one_way: bool = False) -> None:
+    """Drop `percent` of the packets between two machines and their Pods. Idempotent.
 
-    Connections that exist are cut as well. A loss between the same two replaces the one before.
+    With `one_way`, only packets from `source` are dropped. Established connections are affected too. Replaces any
+    earlier cut in the same direction between the same machines.
     """
     if not 1 <= percent <= 100:
-        raise LocalError(f"{percent} is no share of packets in percent, 1 to 100")
-    pairs = ends(cluster.layout, near, far)
-    new = [Loss(one, other, percent, spare) for one, other, spare in pairs]
+        raise LocalError(f"invalid packet loss of {percent}%", fix="use a percentage from 1 to 100")
+    pairs = resolve_pairs(cluster.layout, source, target)
+    new = [Loss(one, other, percent, keep_dns) for one, other, keep_dns in pairs]
     if not one_way:
-        new += [Loss(other, one, percent, spare) for one, other, spare in pairs]
+        new += [Loss(other, one, percent, keep_dns) for one, other, keep_dns in pairs]
     replaced = {(loss.sender, loss.receiver) for loss in new}
     kept = [loss for loss in losses(cluster) if (loss.sender, loss.receiver) not in replaced]
-    _set(cluster, [*kept, *new])
+    _save_and_apply(cluster, [*kept, *new])
 
 
-def heal(cluster: Cluster, near: str, far: str) -> None:
-    """Undo every cut between two machines, in both directions. Idempotent."""
-    healed = {frozenset(pair[:2]) for pair in ends(cluster.layout, near, far)}
-    _set(cluster, [loss for loss in losses(cluster) if frozenset((loss.sender, loss.receiver)) not in healed])
+def heal(cluster: Cluster, source: str, target: str) -> None:
+    """Remove the cuts between two machines, in both directions. Idempotent."""
+    healed = {frozenset(pair[:2]) for pair in resolve_pairs(cluster.layout, source, target)}
+    _save_and_apply(
+        cluster, [loss for loss in losses(cluster) if frozenset((loss.sender, loss.receiver)) not in healed]
+    )
 
 
 def heal_all(cluster: Cluster) -> None:
-    """Undo every cut. Idempotent."""
+    """Remove all cuts. Idempotent."""
     if losses(cluster):
-        _set(cluster, [])
+        _save_and_apply(cluster, [])
 
 
 def losses(cluster: Cluster) -> list[Loss]:
-    """What is being lost now."""
+    """Return the active cuts."""
     try:
         return [Loss(**entry) for entry in json.loads((cluster.layout.state / "losses.json").read_text())]
     except (OSError, ValueError, TypeError):
         return []
 
 
-def rules(layout: Layout, receiver: str, all_losses: Iterable[Loss]) -> str:
-    """What iptables-restore gets at the receiving machine: packets are lost on arrival. Pure."""
+def iptables_rules(layout: Layout, receiver: str, all_losses: Iterable[Loss]) -> str:
+    """Return the iptables-restore input for one machine. Packets are dropped at the receiver."""
     lines = ["*raw", f":{_CHAIN} - [0:0]"]
     for loss in all_losses:
         if loss.receiver != receiver:
             continue
-        for source in network.networks_of(layout, loss.sender):
+        for source_network in network.source_networks(layout, loss.sender):
             if loss.keep_dns:
                 side = "sport" if loss.sender == CONTROL_PLANE else "dport"
-                lines += [f"-A {_CHAIN} -s {source} -p {protocol} --{side} 53 -j RETURN" for protocol in ("udp", "tcp")]
+                lines += [
+                    f"-A {_CHAIN} -s {source_network} -p {protocol} --{side} 53 -j RETURN"
+                    for protocol in ("udp", "tcp")
+                ]
             share = f" -m statistic --mode random --probability {loss.percent / 100}" if loss.percent < 100 else ""
-            lines.append(f"-A {_CHAIN} -s {source}{share} -j DROP")
+            lines.append(f"-A {_CHAIN} -s {source_network}{share} -j DROP")
     return "\n".join([*lines, "COMMIT", ""])
 
 
-def _set(cluster: Cluster, new: list[Loss]) -> None:
+def _save_and_apply(cluster: Cluster, new: list[Loss]) -> None:
     if cluster.record() is None:
-        raise LocalError("there is no local cluster; `python -m local up` makes one")
+        raise NoClusterError
     write_if_changed(cluster.layout.state / "losses.json", json.dumps([asdict(loss) for loss in new], indent=1))
-    _enforce(cluster, new)
+    _apply(cluster, new)
 
 
-def _enforce(cluster: Cluster, all_losses: list[Loss]) -> None:
+def _apply(cluster: Cluster, all_losses: list[Loss]) -> None:
     for machine in cluster.machines:
         if machine.pid() is not None:
-            _enforce_at(cluster.layout, machine, all_losses)
+            _apply_to_machine(cluster.layout, machine, all_losses)
 
 
-def _enforce_at(layout: Layout, machine: Machine, all_losses: list[Loss]) -> None:
-    machine.in_network(["iptables-restore", "--wait", "5", "--noflush"], text=rules(layout, machine.name, all_losses))
-    hooked = machine.in_network(["iptables", "--wait", "5", "-t", "raw", "-S", "PREROUTING"])
-    if f"-j {_CHAIN}" not in hooked:
-        machine.in_network(["iptables", "--wait", "5", "-t", "raw", "-I", "PREROUTING", "-j", _CHAIN])
+def _apply_to_machine(layout: Layout, machine: Machine, all_losses: list[Loss]) -> None:
+    machine.run_in_netns(
+        ["iptables-restore", "--wait", "5", "--noflush"], text=iptables_rules(layout, machine.name, all_losses)
+    )
+    prerouting = machine.run_in_netns(["iptables", "--wait", "5", "-t", "raw", "-S", "PREROUTING"])
+    if f"-j {_CHAIN}" not in prerouting:
+        machine.run_in_netns(["iptables", "--wait", "5", "-t", "raw", "-I", "PREROUTING", "-j", _CHAIN])
 
 
-def _machine(name: str) -> str:
+def _machine_name(name: str) -> str:
     return CONTROL_PLANE if name == API else name

@@ -1,4 +1,4 @@
-"""Whether a cluster is in order: asked of its parts themselves, never concluded from what was started."""
+"""Cluster health checks. Each check queries the live component."""
 
 import subprocess
 import sys
@@ -16,38 +16,38 @@ from .machine import Machine
 
 _ZONE, _HOSTNAME = "topology.kubernetes.io/zone", "kubernetes.io/hostname"
 _PROBE = Path(__file__).with_name("dns_probe.py")
-_PROBE_S = 15
+_PROBE_TIMEOUT_S = 15
 
 
 @dataclass(frozen=True)
-class Fault:
-    """Something that isn't as it should be."""
+class Problem:
+    """A failed health check. `component` is a machine name or "API server"."""
 
-    what: str
-    where: str
+    message: str
+    component: str
 
     def __str__(self) -> str:
-        return f"{self.where}: {self.what}"
+        return f"{self.component}: {self.message}"
 
 
-def faults(cluster: Cluster, record: Record, only: Node | None = None) -> list[Fault]:
-    """Everything that isn't in order now, nothing if all is. Takes a few hundred milliseconds.
+def check(cluster: Cluster, record: Record, only: Node | None = None) -> list[Problem]:
+    """Run all checks in parallel and return the problems found. Takes a few hundred milliseconds.
 
-    `only`: look at this node alone, as far as nodes are concerned.
+    If `only` is given, the other nodes are skipped. The control plane is always checked.
     """
     api = cluster.api(record)
     nodes = cluster.layout.nodes if only is None else (only,)
-    machines = (cluster.control_plane, *(cluster.machine_of(node) for node in nodes))
-    checks: list[Callable[[], list[Fault]]] = [
-        lambda: [fault for machine in machines for fault in _services(machine)],
-        lambda: _api(api),
-        lambda: _nodes(nodes, api),
+    machines = (cluster.control_plane, *(cluster.node_machine(node) for node in nodes))
+    checks: list[Callable[[], list[Problem]]] = [
+        lambda: [problem for machine in machines for problem in _check_services(machine)],
+        lambda: _check_api_server(api),
+        lambda: _check_nodes(nodes, api),
         *(_kubelet_check(node, api) for node in nodes),
-        *(_dns_check(cluster.machine_of(node)) for node in nodes),
+        *(_dns_check(cluster.node_machine(node)) for node in nodes),
     ]
     with ThreadPoolExecutor(len(checks)) as pool:
-        results = [pool.submit(check) for check in checks]
-        return [fault for result in results for fault in result.result()]
+        results = [pool.submit(run) for run in checks]
+        return [problem for result in results for problem in result.result()]
 
 
 def wait(
@@ -56,104 +56,115 @@ def wait(
     *,
     timeout_s: float,
     only: Node | None = None,
-    unfinished: Callable[[list[Fault]], None] = lambda _: None,
-) -> list[Fault]:
-    """Wait until all is in order. Returns the faults that are left at the deadline: none if all went well."""
-    until = time.monotonic() + timeout_s
+    on_problems: Callable[[list[Problem]], None] = lambda _: None,
+) -> list[Problem]:
+    """Poll until the cluster is healthy or `timeout_s` seconds have passed. Return the problems that remain.
+
+    `on_problems` is called after each failed poll before the deadline.
+    """
+    deadline = time.monotonic() + timeout_s
     while True:
-        found = faults(cluster, record, only)
-        if not found or time.monotonic() > until:
-            return found
-        unfinished(found)
+        problems = check(cluster, record, only)
+        if not problems or time.monotonic() > deadline:
+            return problems
+        on_problems(problems)
         time.sleep(0.2)
 
 
-def _services(machine: Machine) -> list[Fault]:
+def _check_services(machine: Machine) -> list[Problem]:
     if machine.pid() is None:
-        return [Fault("doesn't run", machine.name)]
+        return [Problem("is not running", machine.name)]
     services: dict[str, Any] = machine.status().get("services", {})
-    stopped = [Fault(f"{name} is stopped", machine.name) for name, on in machine.enabled().items() if not on]
+    stopped = [Problem(f"{name} is stopped", machine.name) for name, on in machine.enabled().items() if not on]
     down = {name: state["last_exit"] for name, state in services.items() if state["pid"] is None}
-    return stopped + [Fault(_why_down(machine, name, code), machine.name) for name, code in down.items()]
+    return stopped + [Problem(_describe_down_service(machine, name, code), machine.name) for name, code in down.items()]
 
 
-def _why_down(machine: Machine, name: str, code: int | None) -> str:
+def _describe_down_service(machine: Machine, name: str, code: int | None) -> str:
     if code is None:
-        return f"{name} waits for what it needs"
+        return f"{name} is waiting for its dependencies"
     log = machine.log / f"{name}.log"
     lines = log.read_text(errors="replace").splitlines() if log.exists() else []
-    return f"{name} ended with {code}: {lines[-1][:200] if lines else 'without a word'} (in {log})"
+    return f"{name} exited with code {code}: {lines[-1][:200] if lines else 'no output'} (log: {log})"
 
 
-def _api(api: Api) -> list[Fault]:
+def _check_api_server(api: Api) -> list[Problem]:
     try:
-        answer = api.get("/readyz")
+        response = api.get("/readyz")
     except ApiError as error:
-        return [Fault(str(error), "API server")]
-    return [] if answer == "ok" else [Fault(f"isn't ready: {answer}", "API server")]
+        return [Problem(str(error), "API server")]
+    return [] if response == "ok" else [Problem(f"is not ready: {response}", "API server")]
 
 
-def _nodes(nodes: tuple[Node, ...], api: Api) -> list[Fault]:
+def _check_nodes(nodes: tuple[Node, ...], api: Api) -> list[Problem]:
     try:
         items: list[dict[str, Any]] = api.get("/api/v1/nodes")["items"]
     except ApiError:
-        return []  # Told by the check of the API server itself.
-    found = {item["metadata"]["name"]: item for item in items}
+        return []  # The API server check reports this.
+    registered = {item["metadata"]["name"]: item for item in items}
     return [
-        fault
+        problem
         for node in nodes
-        for fault in (
-            [Fault("isn't registered", node.name)] if node.name not in found else node_faults(node, found[node.name])
+        for problem in (
+            [Problem("is not registered", node.name)]
+            if node.name not in registered
+            else node_problems(node, registered[node.name])
         )
     ]
 
 
-def node_faults(node: Node, item: dict[str, Any]) -> list[Fault]:
-    """What isn't right with a node, from its object in the API. Pure."""
+def node_problems(node: Node, item: dict[str, Any]) -> list[Problem]:
+    """Return the problems shown by a Node object: missing labels, not Ready, or a node condition taint."""
     labels: dict[str, str] = item["metadata"].get("labels", {})
-    faults: list[Fault] = []
+    problems: list[Problem] = []
     if labels.get(_ZONE) != node.zone or labels.get(_HOSTNAME) != node.name:
-        faults.append(Fault(f"lacks its labels {_ZONE}={node.zone}, {_HOSTNAME}={node.name}", node.name))
+        problems.append(Problem(f"is missing the labels {_ZONE}={node.zone}, {_HOSTNAME}={node.name}", node.name))
     ready = next((c for c in item["status"].get("conditions", []) if c["type"] == "Ready"), None)
     if ready is None or ready["status"] != "True":
-        faults.append(Fault(f"isn't Ready: {ready['message'] if ready else 'no status yet'}", node.name))
-    # A node that has just come back still carries what kept Pods away from it.
+        problems.append(Problem(f"is not Ready: {ready['message'] if ready else 'no status yet'}", node.name))
+    # A node that just recovered keeps its taints for a moment, and Pods cannot be scheduled on it yet.
     if taints := [
         taint["key"] for taint in item["spec"].get("taints", []) if taint["key"].startswith("node.kubernetes.io/")
     ]:
-        faults.append(Fault(f"carries the taint {', '.join(taints)}", node.name))
-    return faults
+        problems.append(Problem(f"has the taint {', '.join(taints)}", node.name))
+    return problems
 
 
-def _kubelet_check(node: Node, api: Api) -> Callable[[], list[Fault]]:
-    """Ask the kubelet itself, on the way that `exec` and `port-forward` take: what stands in the Node may be old."""
+def _kubelet_check(node: Node, api: Api) -> Callable[[], list[Problem]]:
+    """Return a check of the kubelet's /healthz through the API server proxy. The Node status alone may be stale."""
 
-    def check() -> list[Fault]:
+    def run() -> list[Problem]:
         try:
-            answer = api.get(f"/api/v1/nodes/{node.name}/proxy/healthz")
+            response = api.get(f"/api/v1/nodes/{node.name}/proxy/healthz")
         except ApiError as error:
-            return [Fault(f"the kubelet can't be asked: {error}", node.name)]
-        return [] if answer == "ok" else [Fault(f"the kubelet isn't well: {answer}", node.name)]
+            return [Problem(f"kubelet is unreachable: {error}", node.name)]
+        return [] if response == "ok" else [Problem(f"kubelet is unhealthy: {response}", node.name)]
 
-    return check
+    return run
 
 
-def _dns_check(machine: Machine) -> Callable[[], list[Fault]]:
-    """Ask for a name through the Service address, from the node: this takes kube-proxy, the routes and CoreDNS."""
+def _dns_check(machine: Machine) -> Callable[[], list[Problem]]:
+    """Return a check that resolves a name from the node through the DNS Service.
 
-    def check() -> list[Fault]:
+    This exercises kube-proxy, the routes and CoreDNS. KubeProxyWatchdog recognizes a failure of this check by the
+    Service address in the message.
+    """
+
+    def run() -> list[Problem]:
         pid = machine.pid()
         if pid is None:
             return []
         name = f"kubernetes.default.svc.{CLUSTER_DOMAIN}"
         argv = ["nsenter", f"--net=/proc/{pid}/ns/net", sys.executable, "-I", "-S", str(_PROBE), str(DNS_SERVICE), name]
         try:
-            done = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=_PROBE_S)
+            result = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=_PROBE_TIMEOUT_S)
         except subprocess.TimeoutExpired:
-            # The node was slow, or just lost: that is no reason to give up waiting for it.
-            return [Fault(f"{name} isn't found through {DNS_SERVICE} within {_PROBE_S} s", machine.name)]
-        if done.stdout.strip() == str(API_SERVICE):
+            # The node is slow or just went down. Report a problem so that the caller keeps waiting.
+            return [Problem(f"cannot resolve {name} via {DNS_SERVICE} within {_PROBE_TIMEOUT_S} s", machine.name)]
+        if result.stdout.strip() == str(API_SERVICE):
             return []
-        return [Fault(f"{name} isn't found through {DNS_SERVICE}: {(done.stdout + done.stderr).strip()}", machine.name)]
+        return [
+            Problem(f"cannot resolve {name} via {DNS_SERVICE}: {(result.stdout + result.stderr).strip()}", machine.name)
+        ]
 
-    return check
+    return run

@@ -1,4 +1,4 @@
-"""Kubeconfigs: one for each component, which names its files, and the user's, which carries them."""
+"""Kubeconfigs for the cluster components and for the administrator."""
 
 import base64
 from pathlib import Path
@@ -9,8 +9,8 @@ import yaml
 from .layout import API_PORT, Layout
 
 
-def of_component(layout: Layout, user: str) -> str:
-    """For a component that runs in a machine. Its key stays in the one file that holds it."""
+def for_component(layout: Layout, user: str) -> str:
+    """Return a kubeconfig for a component in a machine. It refers to the certificate and key by path."""
     pki = layout.pki
     cluster = {
         "server": f"https://{layout.control_plane_address}:{API_PORT}",
@@ -20,8 +20,8 @@ def of_component(layout: Layout, user: str) -> str:
     return _kubeconfig(user, cluster, credentials)
 
 
-def of_user(pki: Path, api_address: str, context: str) -> str:
-    """For the administrator on the host; complete in itself, so that it can be copied or put into a variable."""
+def for_admin(pki: Path, api_address: str, context: str) -> str:
+    """Return the administrator's kubeconfig for the host. It embeds the credentials, so it can be copied."""
     cluster = {
         "server": f"https://{api_address}:{API_PORT}",
         "certificate-authority-data": _base64(pki / "ca.crt"),

@@ -1,7 +1,7 @@
-"""Names, addresses and folders of one local cluster. Pure: everything follows from where its state is kept.
+"""Names, addresses and directories of a local cluster, all derived from the path of its state directory.
 
-Addresses are those of namespaces that nobody else sees, so that every cluster has the same. The one exception is the
-link to the host: its two addresses come from 198.18.0.0/15, which RFC 2544 sets aside from all real networks.
+Addresses inside the machines' network namespaces are the same for every cluster. Only the link to the host needs unique
+addresses. They come from 198.18.0.0/15, which RFC 2544 reserves for benchmarking.
 """
 
 import hashlib
@@ -13,7 +13,7 @@ from pathlib import Path
 from ..errors import LocalError
 
 FABRIC = IPv4Network("10.201.0.0/24")
-"""The network between the machines, as if they hung on one switch."""
+"""The subnet of the bridge that connects the machines."""
 SERVICES = IPv4Network("10.96.0.0/16")
 PODS = IPv4Network("10.244.0.0/16")
 API_SERVICE = SERVICES[1]
@@ -26,15 +26,15 @@ NODES = 3
 STORAGE_CLASS = "local-path"
 VOLUME_PROVISIONER = "valkey-local/local-path"
 NODE_VOLUMES = "/var/lib/volumes"
-"""Where a node has its dynamic volumes."""
+"""Directory for dynamically provisioned volumes, as seen inside a node."""
 
 
 @dataclass(frozen=True)
 class Node:
-    """One node: what it is called and which addresses are its own."""
+    """Name, zone and addresses of one Kubernetes node."""
 
     index: int
-    """From 1 on."""
+    """Node number, starting at 1."""
 
     @property
     def name(self) -> str:
@@ -50,25 +50,25 @@ class Node:
 
     @property
     def pods(self) -> IPv4Network:
-        """The Pods of this node have their addresses from here."""
+        """The node's Pod CIDR."""
         return list(PODS.subnets(new_prefix=24))[self.index]
 
 
 @dataclass(frozen=True)
 class Layout:
-    """One cluster of this machine."""
+    """Names, addresses and paths of one cluster on this host."""
 
     state: Path
-    """The folder that holds all that it is; two clusters differ in nothing else."""
+    """The state directory, which identifies the cluster."""
 
     @property
     def id(self) -> str:
-        """What its control groups are called; also tells it from the user's other clusters."""
+        """A name that is unique on this host, used for the cluster's root cgroup and lock file."""
         return f"valkey-local-{self._digest()[:6]}"
 
     @property
     def host_device(self) -> str:
-        """The host's end of the link to the control plane. Names of devices end at 15 characters."""
+        """Name of the host's end of the veth pair to the control plane. Linux allows at most 15 characters."""
         return f"vk-{self._digest()[:6]}"
 
     @property
@@ -89,23 +89,23 @@ class Layout:
 
     @property
     def record(self) -> Path:
-        """What this cluster was made from."""
+        """Path of the file that stores the cluster's `Record`."""
         return self.state / "cluster.json"
 
     def node(self, index: int) -> Node:
-        """A node by its number. Raises LocalError where there is no such node."""
+        """Return the node with this number. Raises LocalError if it does not exist."""
         if not 1 <= index <= NODES:
-            raise LocalError(f"there is no node {index}; the nodes are 1 to {NODES}")
+            raise LocalError(f"there is no node {index}", fix=f"use a node number from 1 to {NODES}")
         return self.nodes[index - 1]
 
     def machine_folder(self, name: str) -> Path:
         return self.state / "machines" / name
 
     def host_links(self) -> Iterable[IPv4Network]:
-        """Networks for the link to the host, each of two addresses, the preferred first."""
+        """Yield the candidate /30 subnets for the link to the host, in order of preference."""
         first, count = int(self._digest(), 16) % 4096, HOST_LINKS.num_addresses // 4
-        for turn in range(count):  # All of them: some proxies route the first half of these addresses to themselves.
-            yield IPv4Network((int(HOST_LINKS.network_address) + 4 * ((first + turn) % count), 30))
+        for offset in range(count):  # Try the whole range: some proxies claim all of 198.18.0.0/16.
+            yield IPv4Network((int(HOST_LINKS.network_address) + 4 * ((first + offset) % count), 30))
 
     def _digest(self) -> str:
         return hashlib.sha256(str(self.state).encode()).hexdigest()

@@ -1,10 +1,10 @@
-"""The links and routes of a cluster.
+"""Links and routes of a cluster.
 
-    host ── vk-xxxxxx ═ host ──[ control-plane ]── fabric (a bridge) ── node1 ═ eth0 ──[ node1 ]── one link for each Pod
+    host ── vk-xxxxxx ═ host ──[ control-plane ]── fabric (bridge) ── node1 ═ eth0 ──[ node1 ]── one veth per Pod
 
-Everything but the host's end of one link, and the route that comes with its address, is in the machines' namespaces.
-Pods are routed, not bridged: every packet of theirs passes the node's FORWARD chain, where Services and policies are
-made, without a bridge filter that would have to be loaded and set for the whole host.
+The host gets only one veth device and its connected route. Everything else is in the machines' network namespaces. Pod
+traffic is routed, not bridged, so it passes through the node's iptables chains for Services and NetworkPolicies. This
+avoids br_netfilter, which would have to be loaded for the whole host.
 """
 
 import contextlib
@@ -27,32 +27,36 @@ def host_side(link: IPv4Network) -> IPv4Interface:
 
 
 def api_side(link: IPv4Network) -> IPv4Interface:
-    """Where the host reaches the control plane."""
+    """Return the control plane's address on the link to the host."""
     return IPv4Interface((link[2], link.prefixlen))
 
 
 def free_host_link(layout: Layout) -> IPv4Network:
-    """A network for the link to the host that the host doesn't know yet."""
-    known = [
+    """Return a subnet for the link to the host that overlaps no host route. Raises LocalError if there is none."""
+    routed = [
         IPv4Network(route["dst"])
-        for route in _json(["ip", "-j", "-4", "route", "show", "table", "all"])
+        for route in _run_json(["ip", "-j", "-4", "route", "show", "table", "all"])
         if _is_network(route)
     ]
     for link in layout.host_links():
-        if not any(link.overlaps(network) for network in known):
+        if not any(link.overlaps(network) for network in routed):
             return link
-    raise LocalError("the host has routes to all of 198.18.0.0/15; no address is left for the link to the cluster")
+    raise LocalError(
+        "no free subnet for the link between the host and the cluster",
+        cause="the host has routes that cover all of 198.18.0.0/15",
+        fix="remove or narrow those routes (see `ip route show table all`)",
+    )
 
 
 def link_host(layout: Layout, link: IPv4Network, control_plane: Machine) -> None:
-    """Lay the link between the host and the control plane, unless it is there. Raises LocalError."""
+    """Create the veth pair between the host and the control plane. Idempotent. Raises LocalError."""
     device = layout.host_device
     if _has_address(_addresses(device), host_side(link)) and _has_address(
         _addresses(_CONTROL_PLANE_DEVICE, control_plane), api_side(link)
     ):
         return
     subprocess.run(["ip", "link", "delete", device], capture_output=True, check=False)
-    pid = control_plane.running()
+    pid = control_plane.require_pid()
     _ip_on_host(
         f"link add {device} type veth peer name {_CONTROL_PLANE_DEVICE} netns {pid}",
         f"address add {host_side(link)} dev {device}",
@@ -66,39 +70,39 @@ def link_host(layout: Layout, link: IPv4Network, control_plane: Machine) -> None
 
 
 def unlink_host(layout: Layout) -> None:
-    """Take the link to the host away. Idempotent; it is gone by itself when the control plane is."""
+    """Delete the veth pair to the host. Idempotent; the kernel also deletes it when the control plane exits."""
     subprocess.run(["ip", "link", "delete", layout.host_device], capture_output=True, check=False)
 
 
 def make_fabric(layout: Layout, control_plane: Machine) -> None:
-    """The switch between the machines, and the control plane's own way to every Pod. Idempotent."""
+    """Create the bridge between the machines and the control plane's routes to the Pod CIDRs. Idempotent."""
     address = IPv4Interface((layout.control_plane_address, FABRIC.prefixlen))
     if not _addresses(_BRIDGE, control_plane):
         _ip(
             control_plane,
             "link set lo up",
-            # An address of its own: else the bridge takes the lowest of its ports', another with each new port, and who
-            # has learned the one before sends into the void until its neighbour entry expires, a minute later.
+            # Fix the MAC address. By default a bridge uses the lowest address of its ports, which changes as ports are
+            # added. Peers would then lose traffic for a minute, until their ARP entries expire.
             f"link add {_BRIDGE} address {_mac(layout.control_plane_address)} type bridge forward_delay 0",
             f"address add {address} dev {_BRIDGE}",
             f"link set {_BRIDGE} up",
-            f"route add unreachable default metric {_LAST_RESORT}",
+            f"route add unreachable default metric {_FALLBACK_METRIC}",
         )
     _ip(control_plane, *(f"route replace {node.pods} via {node.address}" for node in layout.nodes))
 
 
 def link_node(layout: Layout, node: Node, machine: Machine, control_plane: Machine) -> None:
-    """Plug a node into the fabric, unless it is. Raises LocalError when one of the two doesn't run."""
+    """Connect a node to the bridge and set its routes. Idempotent. Raises LocalError if either machine is down."""
     address = IPv4Interface((node.address, FABRIC.prefixlen))
-    plugged = any(entry.get("master") == _BRIDGE for entry in _addresses(node.name, control_plane))
-    if not plugged or not _has_address(_addresses(_NODE_DEVICE, machine), address):
-        unplug_node(node, control_plane)
+    connected = any(entry.get("master") == _BRIDGE for entry in _addresses(node.name, control_plane))
+    if not connected or not _has_address(_addresses(_NODE_DEVICE, machine), address):
+        unlink_node(node, control_plane)
         with contextlib.suppress(LocalError):
             _ip(machine, f"link delete {_NODE_DEVICE}")
         _ip(
             control_plane,
             f"link add {node.name} type veth"
-            f" peer name {_NODE_DEVICE} address {_mac(node.address)} netns {machine.running()}",
+            f" peer name {_NODE_DEVICE} address {_mac(node.address)} netns {machine.require_pid()}",
             f"link set {node.name} master {_BRIDGE} up",
         )
         _ip(machine, "link set lo up", f"address add {address} dev {_NODE_DEVICE}", f"link set {_NODE_DEVICE} up")
@@ -106,52 +110,52 @@ def link_node(layout: Layout, node: Node, machine: Machine, control_plane: Machi
     _ip(
         machine,
         *(f"route replace {other.pods} via {other.address}" for other in others),
-        # Addresses of Services are rewritten before they are sent, yet a node's own processes need a route to try.
+        # Service addresses are rewritten by DNAT, but processes on the node need a route before that happens.
         f"route replace {SERVICES} via {layout.control_plane_address}",
-        # Whoever asks for the world outside hears at once that there is none.
-        f"route replace unreachable default metric {_LAST_RESORT}",
+        # Make connections to external addresses fail immediately.
+        f"route replace unreachable default metric {_FALLBACK_METRIC}",
     )
-    _answer_for_the_gone(node, machine)
+    _route_deleted_pods(node, machine)
 
 
-def _answer_for_the_gone(node: Node, machine: Machine) -> None:
-    """Whoever asks for a Pod of this node that is gone hears after a moment that nobody is there. Idempotent.
+def _route_deleted_pods(node: Node, machine: Machine) -> None:
+    """Make connections to deleted Pods of this node fail with "host unreachable" after a short delay. Idempotent.
 
-    The route of a Pod that is there is narrower; this one leads to a switch without ports, where nobody can be found.
-    An unreachable route would answer while the asking process is still in its call: the kernel then goes on trying, and
-    reports the error again and again to who waits for the connection. Measured: each Sentinel had a whole processor
-    busy for as long as a server's Pod was away.
+    The node's Pod CIDR is routed to a bridge without ports, where ARP fails after 100 ms. Existing Pods have more
+    specific routes. An `unreachable` route would return the error while the client is still inside connect(). The
+    kernel then keeps retrying and repeatedly reports the error to the polling client. In measurements, this made each
+    Sentinel use a full CPU core for as long as a server's Pod was gone.
     """
-    if not _addresses(_NOWHERE, machine):
+    if not _addresses(_DELETED_PODS_BRIDGE, machine):
         _ip(
             machine,
-            f"link add {_NOWHERE} type bridge",
-            f"ntable change name arp_cache dev {_NOWHERE} retrans 100 mcast_probes 1",
-            f"link set {_NOWHERE} up",
+            f"link add {_DELETED_PODS_BRIDGE} type bridge",
+            f"ntable change name arp_cache dev {_DELETED_PODS_BRIDGE} retrans 100 mcast_probes 1",
+            f"link set {_DELETED_PODS_BRIDGE} up",
         )
-    _ip(machine, f"route replace {node.pods} dev {_NOWHERE}")
+    _ip(machine, f"route replace {node.pods} dev {_DELETED_PODS_BRIDGE}")
 
 
-def unplug_node(node: Node, control_plane: Machine) -> None:
-    """Pull a node's plug: nothing that it still sends reaches anyone. Idempotent."""
+def unlink_node(node: Node, control_plane: Machine) -> None:
+    """Disconnect a node from the bridge. Idempotent."""
     with contextlib.suppress(LocalError):
         _ip(control_plane, f"link delete {node.name}")
 
 
-def networks_of(layout: Layout, name: str) -> tuple[str, ...]:
-    """All source addresses of what a machine sends: its own and, of a node, its Pods'."""
+def source_networks(layout: Layout, name: str) -> tuple[str, ...]:
+    """Return the source addresses of a machine's traffic: its own address and, for a node, its Pod CIDR."""
     if name == CONTROL_PLANE:
         return (str(layout.control_plane_address),)
     node = next(node for node in layout.nodes if node.name == name)
     return (str(node.address), str(node.pods))
 
 
-_LAST_RESORT = 4278198272
-_NOWHERE = "gone"
+_FALLBACK_METRIC = 4278198272
+_DELETED_PODS_BRIDGE = "gone"
 
 
 def _mac(address: IPv4Address) -> str:
-    """The same for the same address, so that a node that was down is found at once where it was before."""
+    """Derive a MAC address from an IP address, so that peers' ARP entries stay valid when a node restarts."""
     return ":".join(f"{byte:02x}" for byte in (2, 0, *address.packed))
 
 
@@ -165,9 +169,9 @@ def _is_network(route: dict[str, Any]) -> bool:
 def _addresses(device: str, machine: Machine | None = None) -> list[dict[str, Any]]:
     argv = ["ip", "-j", "address", "show", "dev", device]
     if machine is not None:
-        text = machine.in_network(argv, check=False)
+        text = machine.run_in_netns(argv, check=False)
         return json.loads(text) if text.strip() else []
-    return _json(argv)
+    return _run_json(argv)
 
 
 def _has_address(entries: list[dict[str, Any]], address: IPv4Interface) -> bool:
@@ -179,19 +183,19 @@ def _has_address(entries: list[dict[str, Any]], address: IPv4Interface) -> bool:
     )
 
 
-def _json(argv: list[str]) -> list[dict[str, Any]]:
-    done = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=10)
-    found: list[dict[str, Any]] = json.loads(done.stdout) if done.stdout.strip() else []
+def _run_json(argv: list[str]) -> list[dict[str, Any]]:
+    result = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=10)
+    found: list[dict[str, Any]] = json.loads(result.stdout) if result.stdout.strip() else []
     return found
 
 
 def _ip(machine: Machine, *commands: str) -> None:
-    machine.in_network(["ip", "-batch", "-"], text="\n".join(commands) + "\n")
+    machine.run_in_netns(["ip", "-batch", "-"], text="\n".join(commands) + "\n")
 
 
 def _ip_on_host(*commands: str) -> None:
-    done = subprocess.run(
+    result = subprocess.run(
         ["ip", "-batch", "-"], input="\n".join(commands) + "\n", capture_output=True, text=True, check=False, timeout=10
     )
-    if done.returncode:
-        raise LocalError(f"the link to the cluster can't be laid: {done.stderr.strip()}")
+    if result.returncode:
+        raise LocalError("cannot create the link between the host and the cluster", cause=result.stderr.strip())

@@ -1,4 +1,4 @@
-"""What runs in a node's machine: containerd, the kubelet, kube-proxy, and the firewall of network policies. Pure."""
+"""Desired state of a node machine: containerd, the kubelet, kube-proxy, and kube-router for NetworkPolicies."""
 
 import json
 import os
@@ -10,7 +10,7 @@ import yaml
 
 from ..tools import Tools
 from .control_plane import environment
-from .kubeconfigs import of_component
+from .kubeconfigs import for_component
 from .layout import API_PORT, CLUSTER_DOMAIN, DNS_SERVICE, NODE_VOLUMES, PODS, SERVICES, Layout, Node
 from .machine import Service, Spec
 
@@ -18,8 +18,8 @@ CONTAINERD_SOCKET = "/run/containerd/containerd.sock"
 CONTAINERD_ROOT = "/var/lib/containerd"
 KUBELET = "kubelet"
 
-_SEEMING = {
-    # What the kubelet would set on the whole host, or refuse to start without.
+_FAKED_SYSCTLS = {
+    # The kubelet requires these values and would otherwise set them for the whole host.
     "/proc/sys/vm/overcommit_memory": "1",
     "/proc/sys/vm/panic_on_oom": "0",
     "/proc/sys/kernel/panic": "10",
@@ -30,7 +30,7 @@ _SEEMING = {
 
 
 def spec(layout: Layout, node: Node, keep: tuple[str, ...], snapshots: Mapping[str, str]) -> Spec:
-    """`snapshots`: folder in the machine → folder of the shared images that is seen there."""
+    """Return the node's machine spec. `snapshots` are the read-only image layer mounts from `Store.mounts`."""
     folder = layout.machine_folder(node.name)
     return Spec(
         hostname=node.name,
@@ -38,7 +38,7 @@ def spec(layout: Layout, node: Node, keep: tuple[str, ...], snapshots: Mapping[s
         keep=keep,
         folders=("/run/tmp", "/run/containerd", "/run/netns", "/run/lock", NODE_VOLUMES, "/var/log"),
         read_only=snapshots,
-        seeming=_SEEMING,
+        seeming=_FAKED_SYSCTLS,
         sysctls={
             "/proc/sys/net/ipv4/ip_forward": "1",
             "/proc/sys/net/ipv4/conf/all/rp_filter": "0",
@@ -50,7 +50,7 @@ def spec(layout: Layout, node: Node, keep: tuple[str, ...], snapshots: Mapping[s
 
 
 def files(layout: Layout, node: Node, sandbox_image: str, cni_folder: Path) -> dict[Path, str]:
-    """Configuration files by path."""
+    """Return the contents of the configuration files, by path."""
     etc = layout.machine_folder(node.name) / "etc"
     components = {
         KUBELET: node.name,
@@ -58,7 +58,7 @@ def files(layout: Layout, node: Node, sandbox_image: str, cni_folder: Path) -> d
         "kube-router": f"kube-router-{node.name}",
     }
     return {
-        **{etc / f"{name}.kubeconfig": of_component(layout, user) for name, user in components.items()},
+        **{etc / f"{name}.kubeconfig": for_component(layout, user) for name, user in components.items()},
         etc / "cni" / "10-pods.conflist": _cni(node),
         etc / "containerd.toml": containerd_config(sandbox_image, cni_folder, etc / "cni"),
         etc / "kubelet.yaml": _kubelet_config(layout, node),
@@ -92,7 +92,7 @@ def services(layout: Layout, node: Node, tools: Tools, containerd: Path) -> tupl
         containerd_service(containerd, etc / "containerd.toml"),
         _service(KUBELET, tools.kubelet, kubelet, (runtime, api)),
         _service("kube-proxy", tools.kube_proxy, [f"--config={etc / 'kube-proxy.yaml'}"], (api,)),
-        # At each change of a Pod it calls iptables some thirty times, which may come after the Pod's start.
+        # kube-router runs iptables about 30 times per Pod change. Lower its priority so that Pods start first.
         replace(_service("kube-router", tools.kube_router, router, (api,)), nice=5),
     )
 
@@ -149,7 +149,7 @@ def _cni(node: Node) -> str:
         "ipMasq": False,
         "ipam": {
             "type": "host-local",
-            # A folder of the node's own, in memory: what a power loss leaves behind there would never be freed.
+            # Keep IP allocations on the node's tmpfs. On disk, they would leak after a simulated power failure.
             "dataDir": "/run/cni",
             "ranges": [[{"subnet": str(node.pods)}]],
             "routes": [{"dst": "0.0.0.0/0"}],
@@ -191,7 +191,7 @@ def _kubelet_config(layout: Layout, node: Node) -> str:
             "syncFrequency": "20s",
             "nodeLeaseDurationSeconds": 20,
             "nodeStatusUpdateFrequency": "5s",
-            # All nodes share one disk with all that the host does: what counts is that it isn't full.
+            # The nodes share the host's disk, so only react when it is almost full.
             "imageGCHighThresholdPercent": 100,
             "evictionHard": {"memory.available": "100Mi", "nodefs.available": "1%", "imagefs.available": "1%"},
             "containerLogMaxSize": "5Mi",
@@ -212,7 +212,7 @@ def _proxy_config(node: Node, etc: Path) -> str:
             "hostnameOverride": node.name,
             "clusterCIDR": str(PODS),
             "detectLocalMode": "ClusterCIDR",
-            # Zero leaves the host's connection tracking as it is.
+            # Zero values leave the host's conntrack settings unchanged.
             "conntrack": {
                 "maxPerCore": 0,
                 "min": 0,

@@ -1,4 +1,4 @@
-"""Certificates: an authority for each cluster, and one certificate for each component, which names what it may do."""
+"""The cluster's PKI: one certificate authority (CA) and one certificate per component."""
 
 import datetime
 import ipaddress
@@ -15,22 +15,22 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from .layout import API_SERVICE, CLUSTER_DOMAIN, Layout
 
-_VALID = datetime.timedelta(days=3650)
+_VALIDITY = datetime.timedelta(days=3650)
 _CLOCK_SKEW = datetime.timedelta(hours=1)
 
 
 @dataclass(frozen=True)
 class Identity:
-    """Whom a certificate is for: the user and groups that Kubernetes sees, and the names under which it serves."""
+    """A certificate to issue: its file name, its Kubernetes user and groups, and its server names (SANs), if any."""
 
     file: str
     user: str
     groups: tuple[str, ...] = ()
-    serves: tuple[str, ...] = ()
+    server_names: tuple[str, ...] = ()
 
 
 def identities(layout: Layout, api_address: str) -> tuple[Identity, ...]:
-    """All certificates of a cluster. `api_address`: where the host reaches the API server."""
+    """Return all certificates of a cluster. `api_address` is the API server's address as seen from the host."""
     api_names = (
         *("localhost", "127.0.0.1", str(API_SERVICE), str(layout.control_plane_address), api_address),
         *("kubernetes", "kubernetes.default", "kubernetes.default.svc", f"kubernetes.default.svc.{CLUSTER_DOMAIN}"),
@@ -48,7 +48,7 @@ def identities(layout: Layout, api_address: str) -> tuple[Identity, ...]:
         )
     ]
     return (
-        Identity("apiserver", "kube-apiserver", serves=api_names),
+        Identity("apiserver", "kube-apiserver", server_names=api_names),
         Identity("apiserver-kubelet-client", "kube-apiserver-kubelet-client", ("system:masters",)),
         Identity("admin", "admin", ("system:masters",)),
         Identity("kube-controller-manager", "system:kube-controller-manager"),
@@ -60,26 +60,29 @@ def identities(layout: Layout, api_address: str) -> tuple[Identity, ...]:
     )
 
 
-def ensure(folder: Path, wanted: Iterable[Identity]) -> None:
-    """Make the authority, the key that signs service accounts' tokens, and every certificate that isn't there yet."""
+def ensure(folder: Path, required: Iterable[Identity]) -> None:
+    """Create the CA, the service account signing key and any missing certificates. Idempotent.
+
+    If any key or certificate file is empty, the whole PKI is regenerated.
+    """
     if any(path.stat().st_size == 0 for kind in ("crt", "key", "pub") for path in folder.glob(f"*.{kind}")):
-        shutil.rmtree(folder)  # A power loss leaves new files without their content.
+        shutil.rmtree(folder)  # A power failure can leave recently written files empty.
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     if not (folder / "ca.crt").exists():
-        _make_authority(folder)
+        _create_ca(folder)
     if not (folder / "sa.key").exists():
         key = ec.generate_private_key(ec.SECP256R1())
-        _write(folder / "sa.pub", key.public_key().public_bytes(*_PUBLIC))
-        _write(folder / "sa.key", _private(key))
-    authority = x509.load_pem_x509_certificate((folder / "ca.crt").read_bytes())
-    signer = serialization.load_pem_private_key((folder / "ca.key").read_bytes(), password=None)
-    assert isinstance(signer, ec.EllipticCurvePrivateKey)  # noqa: S101  # made above, by us
-    for identity in wanted:
+        _write(folder / "sa.pub", key.public_key().public_bytes(*_PUBLIC_PEM))
+        _write(folder / "sa.key", _private_pem(key))
+    ca_certificate = x509.load_pem_x509_certificate((folder / "ca.crt").read_bytes())
+    ca_key = serialization.load_pem_private_key((folder / "ca.key").read_bytes(), password=None)
+    assert isinstance(ca_key, ec.EllipticCurvePrivateKey)  # noqa: S101  # _create_ca generates an EC key.
+    for identity in required:
         if not (folder / f"{identity.file}.crt").exists():
-            _make_certificate(folder, identity, authority, signer)
+            _issue_certificate(folder, identity, ca_certificate, ca_key)
 
 
-def _make_authority(folder: Path) -> None:
+def _create_ca(folder: Path) -> None:
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "valkey-local")])
     certificate = (
@@ -89,32 +92,32 @@ def _make_authority(folder: Path) -> None:
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         .sign(key, hashes.SHA256())
     )
-    _write(folder / "ca.key", _private(key))
+    _write(folder / "ca.key", _private_pem(key))
     _write(folder / "ca.crt", certificate.public_bytes(serialization.Encoding.PEM))
 
 
-def _make_certificate(
-    folder: Path, identity: Identity, authority: x509.Certificate, signer: ec.EllipticCurvePrivateKey
+def _issue_certificate(
+    folder: Path, identity: Identity, ca_certificate: x509.Certificate, ca_key: ec.EllipticCurvePrivateKey
 ) -> None:
     key = ec.generate_private_key(ec.SECP256R1())
     attributes = [x509.NameAttribute(NameOID.ORGANIZATION_NAME, group) for group in identity.groups]
     attributes.append(x509.NameAttribute(NameOID.COMMON_NAME, identity.user))
     usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
-    if identity.serves:
+    if identity.server_names:
         usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
     builder = (
-        _builder(x509.Name(attributes), authority.subject, key.public_key())
+        _builder(x509.Name(attributes), ca_certificate.subject, key.public_key())
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(key_usage(sign_certificates=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), critical=False)
     )
-    if identity.serves:
-        names = x509.SubjectAlternativeName([alternative_name(name) for name in identity.serves])
+    if identity.server_names:
+        names = x509.SubjectAlternativeName([alternative_name(name) for name in identity.server_names])
         builder = builder.add_extension(names, critical=False)
-    _write(folder / f"{identity.file}.key", _private(key))
+    _write(folder / f"{identity.file}.key", _private_pem(key))
     _write(
-        folder / f"{identity.file}.crt", builder.sign(signer, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+        folder / f"{identity.file}.crt", builder.sign(ca_key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
     )
 
 
@@ -127,7 +130,7 @@ def _builder(subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicK
         .public_key(key)
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - _CLOCK_SKEW)
-        .not_valid_after(now + _VALID)
+        .not_valid_after(now + _VALIDITY)
     )
 
 
@@ -152,19 +155,19 @@ def alternative_name(name: str) -> x509.GeneralName:
         return x509.DNSName(name)
 
 
-_PUBLIC = (serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo)
+_PUBLIC_PEM = (serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo)
 
 
-def _private(key: ec.EllipticCurvePrivateKey) -> bytes:
+def _private_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
     return key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
 
 
 def _write(path: Path, content: bytes) -> None:
-    """Whole or not at all: a half-written key would be taken for a key by the next run."""
-    new = path.with_name(f".{path.name}.new")
-    new.unlink(missing_ok=True)
-    with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+    """Write a file atomically with mode 0600, so that a later run never reads a partial key."""
+    temp_file = path.with_name(f".{path.name}.new")
+    temp_file.unlink(missing_ok=True)
+    with os.fdopen(os.open(temp_file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         file.write(content)
-    new.replace(path)
+    temp_file.replace(path)

@@ -1,4 +1,4 @@
-"""What a host must have left for a cluster, asked before one is made: nothing says it as clearly afterwards."""
+"""Host checks that run before a cluster is created. The same problems are much harder to diagnose later."""
 
 import ctypes
 import os
@@ -9,29 +9,31 @@ from pathlib import Path
 from ..errors import LocalError
 from .cgroups import CgroupTree
 
-_WATCHERS = 32
-"""Inotify instances of one cluster: 28, and a few for what comes and goes."""
-_LIMIT = Path("/proc/sys/fs/inotify/max_user_instances")
+_INOTIFY_INSTANCES = 32
+"""Inotify instances that one cluster needs: 28, plus headroom for short-lived processes."""
+_INOTIFY_LIMIT = Path("/proc/sys/fs/inotify/max_user_instances")
 _IN_CLOEXEC = os.O_CLOEXEC
 _KERNEL_LOG = Path("/dev/kmsg")
-_OVERLAY = ("lower", "upper", "work", "merged")
+_OVERLAY_DIRS = ("lower", "upper", "work", "merged")
 
 
-def check(watchers: int = _WATCHERS) -> None:
-    """Raises LocalError, saying what to do, where a cluster couldn't run."""
-    free = _free_watchers(watchers)
-    if free < watchers:
+def check_inotify(instances: int = _INOTIFY_INSTANCES) -> None:
+    """Raise LocalError if this user cannot create the given number of inotify instances."""
+    free = _free_inotify_instances(instances)
+    if free < instances:
         raise LocalError(
-            f"a cluster watches about {watchers} sets of files, and this user may watch {free} more; "
-            f"the limit is {_LIMIT.read_text().strip()} (fs.inotify.max_user_instances). End what uses them, such as "
-            "another local cluster, or raise it: sysctl -w fs.inotify.max_user_instances=1024"
+            "not enough inotify instances for a cluster",
+            cause=f"it needs about {instances}, and this user has {free} left "
+            f"(fs.inotify.max_user_instances is {_INOTIFY_LIMIT.read_text().strip()})",
+            fix="stop processes that use them, such as another local cluster, "
+            "or run `sysctl -w fs.inotify.max_user_instances=1024`",
         )
 
 
-def check_rights(cgroups: CgroupTree, folder: Path) -> None:
-    """Raises LocalError, saying what to do, where this host lets not even root make machines, as in most containers.
+def check_privileges(cgroups: CgroupTree, folder: Path) -> None:
+    """Raise LocalError if cgroups, /dev/kmsg, namespaces or overlayfs are unavailable, as in most containers.
 
-    To be asked before the tools are built: half an hour later is late. `folder`: on the disk that images will be on.
+    Call this before the long tool build. `folder` must be on the filesystem that will hold the images.
     """
     try:
         cgroups.create("probe")
@@ -42,36 +44,38 @@ def check_rights(cgroups: CgroupTree, folder: Path) -> None:
         os.close(os.open(_KERNEL_LOG, os.O_RDONLY))
     except OSError as error:
         raise LocalError(
-            f"the kubelet needs {_KERNEL_LOG}, and it can't be opened: {error.strerror}. "
-            "In a container, start that one with --privileged"
+            f"cannot open {_KERNEL_LOG}, which the kubelet needs",
+            cause=str(error),
+            fix="if this is a container, start it with --privileged",
         ) from error
-    with tempfile.TemporaryDirectory(prefix=".probe-", dir=folder) as place:
-        for name in _OVERLAY:
-            Path(place, name).mkdir()
-        # Seen by nobody else, and gone with the command.
+    with tempfile.TemporaryDirectory(prefix=".probe-", dir=folder) as probe_dir:
+        for name in _OVERLAY_DIRS:
+            Path(probe_dir, name).mkdir()
+        # The mount is private to the new namespace and disappears when the command exits.
         mount = ["mount", "-t", "overlay", "overlay", "-o", "lowerdir=lower,upperdir=upper,workdir=work", "merged"]
-        done = subprocess.run(
-            ["unshare", "-mnpiuf", *mount], cwd=place, capture_output=True, text=True, check=False, timeout=30
+        result = subprocess.run(
+            ["unshare", "-mnpiuf", *mount], cwd=probe_dir, capture_output=True, text=True, check=False, timeout=30
         )
-    if done.returncode:
+    if result.returncode:
         raise LocalError(
-            f"containers' files can't be laid over one another in {folder}: {done.stderr.strip()}\n"
-            "In a container, start that one with --privileged and a volume, and let XDG_CACHE_HOME and XDG_STATE_HOME "
-            "name folders in the volume"
+            f"cannot mount an overlay filesystem in {folder}",
+            cause=result.stderr.strip(),
+            fix="if this is a container, start it with --privileged and a volume, "
+            "and set XDG_CACHE_HOME and XDG_STATE_HOME to directories in the volume",
         )
 
 
-def _free_watchers(wanted: int) -> int:
-    """How many inotify instances can be had now, at most `wanted`. The kernel counts them for each user."""
+def _free_inotify_instances(limit: int) -> int:
+    """Count the inotify instances that this user can still create, up to `limit`."""
     libc = ctypes.CDLL(None, use_errno=True)
-    handles: list[int] = []
+    fds: list[int] = []
     try:
-        while len(handles) < wanted:
-            handle = libc.inotify_init1(_IN_CLOEXEC)
-            if handle < 0:
+        while len(fds) < limit:
+            fd = libc.inotify_init1(_IN_CLOEXEC)
+            if fd < 0:
                 break
-            handles.append(handle)
-        return len(handles)
+            fds.append(fd)
+        return len(fds)
     finally:
-        for handle in handles:
-            os.close(handle)
+        for fd in fds:
+            os.close(fd)

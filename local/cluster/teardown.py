@@ -1,4 +1,4 @@
-"""Removing a cluster, in whatever state it is: running, half made, crashed, or gone already."""
+"""Removing a cluster in any state: running, partially created, crashed or already removed."""
 
 import shutil
 import time
@@ -11,21 +11,20 @@ from . import network
 from .cluster import Cluster
 
 _ATTEMPTS = 5
-_PAUSE_S = 0.5
+_RETRY_DELAY_S = 0.5
 
 
 def remove(cluster: Cluster, progress: Progress, *, keep: Container[str] = ()) -> None:
-    """End all its processes, and with them its namespaces and mounts; remove its control groups, link and state.
+    """Kill the cluster's processes and remove its host link, cgroups and state directory. Idempotent.
 
-    `keep`: names in the state folder that stay.
-
-    Idempotent. Raises LocalError when something can't be ended or removed.
+    `keep` names entries of the state directory to preserve. Raises LocalError if a process does not exit or something
+    cannot be removed.
     """
     network.unlink_host(cluster.layout)
     cluster.cgroups.kill()
     cluster.cgroups.remove()
     if cluster.layout.state.exists():
-        # First out of the way: a half-removed state must not be taken for a cluster by the next run.
+        # Delete the record first, so that the next run does not treat a partially removed state as a cluster.
         cluster.layout.record.unlink(missing_ok=True)
         with progress.step("Removing the cluster's data"):
             _remove_state(cluster.layout.state, keep)
@@ -44,9 +43,13 @@ def _remove_state(state: Path, keep: Container[str]) -> None:
             if not any(state.iterdir()):
                 state.rmdir()
         except OSError as error:
-            # A pulumi that still runs writes beside us; what it wrote is removed with the next attempt.
+            # A running pulumi may be writing to the directory. The next attempt removes its files.
             if attempt == _ATTEMPTS:
-                raise LocalError(f"{state} can't be removed: {error}; end what uses it, then try again") from error
-            time.sleep(_PAUSE_S)
+                raise LocalError(
+                    f"cannot remove {state}",
+                    cause=str(error),
+                    fix="stop the processes that use it and run the command again",
+                ) from error
+            time.sleep(_RETRY_DELAY_S)
         else:
             return

@@ -1,4 +1,4 @@
-"""The container images of the local platform: pulled where a registry answers, else built here."""
+"""Container images for the local cluster: pulled if their registry is reachable, otherwise built locally."""
 
 import os
 from concurrent.futures import ThreadPoolExecutor
@@ -11,53 +11,56 @@ from ..progress import Progress
 from . import archive, build, recipes
 
 PAUSE_REF = "registry.k8s.io/pause:3.10"
-"""The image of every Pod's first process (`sandbox_image` of containerd)."""
+"""The Pod sandbox image (containerd's `sandbox_image`)."""
 
-_AT_ONCE = 2
+_MAX_PARALLEL_BUILDS = 2
 
 
 @dataclass(frozen=True)
 class Image:
-    """An image in the cache, ready for `ctr images import`."""
+    """A cached image, ready for `ctr images import`."""
 
     name: str
-    """Short, for people: valkey-9.1."""
+    """Short display name, e.g. "valkey-9.1"."""
     refs: tuple[str, ...]
-    """All names under which it is imported, fully qualified: docker.io/valkey/valkey:9.1.2."""
+    """Fully qualified references of the image, e.g. "docker.io/valkey/valkey:9.1.2"."""
     archive_path: Path
-    """A docker archive that carries these names."""
+    """Docker archive that is tagged with `refs`."""
 
 
 def ensure(progress: Progress) -> list[Image]:
-    """Pull or build every image. Idempotent; milliseconds when all are there, about a minute from nothing.
+    """Pull or build all images. Idempotent; takes milliseconds when cached and about a minute otherwise.
 
-    Needs the packages (`packages.ensure`) where something is to be made. Raises LocalError where an image can be
-    neither pulled nor built.
+    Call `packages.ensure` first. Raises LocalError if an image can be neither pulled nor built.
     """
     missing = [recipe for recipe in recipes.ALL if not build.entry_of(recipe).exists()]
     if missing and os.geteuid() != 0:
-        raise LocalError("container images are made of root's files, and this process isn't root; run it as root")
-    executor = ThreadPoolExecutor(max_workers=_AT_ONCE)
+        raise LocalError(
+            "building container images requires root",
+            cause="the files in an image are owned by root",
+            fix="run the command as root",
+        )
+    executor = ThreadPoolExecutor(max_workers=_MAX_PARALLEL_BUILDS)
     try:
-        made = [
+        futures = [
             executor.submit(_make, recipe, progress, f"[{number}/{len(missing)}] Image {recipe.name}")
             for number, recipe in enumerate(missing, start=1)
         ]
-        for result in made:
+        for result in futures:
             result.result()
     finally:
-        executor.shutdown(cancel_futures=True)  # After Ctrl-C or a failure no other image is begun.
+        executor.shutdown(cancel_futures=True)  # Start no further image after Ctrl-C or a failure.
     return [_image(recipe) for recipe in recipes.ALL]
 
 
 def _make(recipe: recipes.Recipe, progress: Progress, label: str) -> None:
     entry = build.entry_of(recipe)
 
-    def make(workplace: Path) -> None:
+    def make(work_dir: Path) -> None:
         with progress.step(label):
-            build.make(recipe, workplace / entry.name, progress)
+            build.make(recipe, work_dir / entry.name, progress)
 
-    make_once(entry, make, waiting=lambda: progress.say(f"{label}: waiting for another process that makes it"))
+    make_once(entry, make, on_wait=lambda: progress.log(f"{label}: waiting for another process that is building it"))
 
 
 def _image(recipe: recipes.Recipe) -> Image:

@@ -1,9 +1,9 @@
-"""Making one image: pulled, or built from its recipe."""
+"""Pulling one image, or building it from its recipe."""
 
 import shutil
 from pathlib import Path
 
-from ..cache import key_of
+from ..cache import cache_key
 from ..paths import images_dir
 from ..progress import Progress
 from ..toolchain import build as tool_build
@@ -11,25 +11,25 @@ from ..toolchain import golang
 from . import archive, layer, registry, rootfs
 from .recipes import Debian, Recipe, version_in
 
-_HOW = (archive, layer, rootfs)
-"""Modules that decide what comes out: a change of one makes every image anew."""
+_BUILD_MODULES = (archive, layer, rootfs)
+"""Modules that determine the image contents. Their source is part of the cache key, so any edit rebuilds all images."""
 
 
 def entry_of(recipe: Recipe) -> Path:
-    """The archive in the cache, whether it is there or not."""
-    parts = [repr(recipe).encode(), *(Path(str(module.__file__)).read_bytes() for module in _HOW)]
+    """Return the path of the image's archive in the cache, whether or not it exists."""
+    parts = [repr(recipe).encode(), *(Path(str(module.__file__)).read_bytes() for module in _BUILD_MODULES)]
     if not isinstance(recipe.source, Debian):
         parts.append(recipe.source.tool.key().encode())
-    return images_dir() / f"{recipe.name}-{key_of(parts)}.tar"
+    return images_dir() / f"{recipe.name}-{cache_key(parts)}.tar"
 
 
 def make(recipe: Recipe, target: Path, progress: Progress) -> None:
-    """Write the image's archive to `target`; folders beside it are used on the way. Raises LocalError."""
-    if registry.answers(registry.host_of(recipe.repository)):
+    """Write the image archive to `target`, using its parent directory as scratch space. Raises LocalError."""
+    if registry.is_reachable(registry.registry_host(recipe.repository)):
         try:
             registry.pull(recipe.public_ref, _pulled_refs(recipe), target)
         except registry.PullError as error:
-            progress.say(f"{recipe.public_ref} couldn't be pulled and is built instead: {error}")
+            progress.log(f"Cannot pull {recipe.public_ref}, building it instead: {error}")
             target.unlink(missing_ok=True)
         else:
             return
@@ -48,14 +48,14 @@ def make(recipe: Recipe, target: Path, progress: Progress) -> None:
     version = rootfs.version(recipe, root) if recipe.ask_version else recipe.tag
     refs = recipe.refs_of(version)
     if recipe.ask_version and recipe.public_ref != refs[0]:
-        progress.say(f"{recipe.public_ref} can't be had here: Debian's {version} stands in for it")
+        progress.log(f"{recipe.public_ref} is not available; using Debian's version {version} instead")
     layer_file = target.parent / "layer.tar"
     digest = layer.write(root, layer_file)
     archive.write(target, refs, recipe.config, layer_file, digest)
 
 
 def _pulled_refs(recipe: Recipe) -> tuple[str, ...]:
-    """A public image's other names: what its tag itself says of the version."""
+    """Return the references for a pulled image, derived from the version in its tag."""
     try:
         return recipe.refs_of(version_in(recipe.tag))
     except ValueError:

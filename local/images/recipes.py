@@ -1,8 +1,10 @@
-"""What is in each image, and how it behaves when it is run.
+"""Contents and runtime configuration of each image.
 
-An image stands in for a public one and bears its name, so that a configuration written for a cluster with a registry
-runs here unchanged. What makes it up comes from Debian's packages. The tags are made of the version that is found in
-it; the servers also bear the tag that they stand for, since a configuration that pins it must find an image.
+Each image is built from Debian packages and named after the public image that it replaces, so a stack configuration
+works unchanged without a registry. Tags are derived from the version actually installed. Valkey images also get the
+public tag, so that a configuration that pins it finds an image.
+
+The `repr` of a recipe is part of the image's cache key. Renaming a class or field here rebuilds all images.
 """
 
 import re
@@ -12,46 +14,46 @@ from ..toolchain.recipes import PAUSE
 from ..toolchain.recipes import Recipe as Tool
 
 _SYSTEM_PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-# A shell, the small tools that start and probe scripts use, and the folders of every Debian system.
+# A shell, the utilities that startup and probe scripts use, and the standard Debian directories.
 _BASE = ("base-files", "coreutils", "dash", "grep", "libc-bin", "sed")
-# Valkey's packages want one of several programs that make system users; this one brings nothing else along.
+# The Valkey packages depend on one of several sysusers implementations. This one has the fewest dependencies.
 _VALKEY = ("valkey-server", "valkey-sentinel", "valkey-tools", "systemd-standalone-sysusers")
 VALKEY_USER = 999
 
 
 @dataclass(frozen=True)
 class Debian:
-    """Packages of one release of Debian with all that they depend on, unpacked."""
+    """An image source: packages of one Debian release, extracted with their dependencies."""
 
     suite: str
     packages: tuple[str, ...]
     bytecode: str = ""
-    """The folder of Python's modules, where they are to be compiled; the packages have their sources alone."""
+    """Directory of Python modules to precompile, if any. Debian's packages contain only the sources."""
 
 
 @dataclass(frozen=True)
 class Program:
-    """One static program that is built here."""
+    """An image source: one static binary, built from a tool recipe."""
 
     tool: Tool
 
 
 @dataclass(frozen=True)
 class File:
-    """A file, link or folder that no package brings."""
+    """A file, symbolic link or directory to add on top of the packages."""
 
     path: str
     content: str = ""
     mode: int = 0o644
     owner: int = 0
     target: str | None = None
-    """Of a symbolic link."""
+    """Target path, if this is a symbolic link."""
     folder: bool = False
 
 
 @dataclass(frozen=True)
 class Config:
-    """What an image says about running it, as in a Dockerfile."""
+    """Runtime configuration of an image, as set by Dockerfile instructions. `folder` is WORKDIR."""
 
     entrypoint: tuple[str, ...] = ()
     command: tuple[str, ...] = ()
@@ -64,32 +66,33 @@ class Config:
 
 @dataclass(frozen=True)
 class Recipe:
-    """An image under a public name."""
+    """Instructions for pulling or building one image."""
 
     name: str
-    """Short, for people and for the name of the archive."""
+    """Short name for progress output and the archive file."""
     repository: str
-    """docker.io/valkey/valkey"""
+    """Fully qualified repository, e.g. "docker.io/valkey/valkey"."""
     tag: str
-    """The tag of the public image that it stands for, which is pulled where a registry answers."""
+    """Tag of the public image, which is pulled if the registry is reachable."""
     source: Debian | Program
     config: Config
     files: tuple[File, ...] = ()
     ask_version: tuple[str, ...] = ()
-    """The command, run in the image, that tells the version in it. Without one the tag is taken as it is."""
+    """Command that prints the installed version when run in the image. If empty, `tag` is used as the version."""
     stands_for_tag: bool = False
-    """Whether the image bears `tag` too when another release of the same line is inside."""
+    """Whether to apply `tag` even if the image contains a different patch release."""
     tags: tuple[str, ...] = field(default=("{version}",))
-    """Patterns of the tags, of {version} (9.1.2) and {minor} (9.1)."""
+    """Tag templates, with the placeholders {version} (9.1.2) and {minor} (9.1)."""
 
     def tags_of(self, version: str) -> tuple[str, ...]:
         minor = ".".join(version.split(".")[:2])
         return tuple(pattern.format(version=version, minor=minor) for pattern in self.tags)
 
     def refs_of(self, version: str) -> tuple[str, ...]:
-        """The names of an image that has this version in it, the one that it stands for among them.
+        """Return the references for an image that contains `version`.
 
-        A configuration pins a release, and Debian serves the one that it has: the server itself says which it is.
+        Includes the public tag if `stands_for_tag` is set, because Debian may ship a different patch release than the
+        one that a configuration pins.
         """
         tags = dict.fromkeys((*self.tags_of(version), *((self.tag,) if self.stands_for_tag else ())))
         return tuple(f"{self.repository}:{tag}" for tag in tags)
@@ -100,7 +103,7 @@ class Recipe:
 
 
 def version_in(text: str) -> str:
-    """The first version of three numbers in what a program says of itself. Raises ValueError if there is none."""
+    """Return the first x.y.z version in the text. Raises ValueError if there is none."""
     found = re.search(r"\d+\.\d+\.\d+", text)
     if found is None:
         raise ValueError(f"no version in {text!r}")
@@ -165,8 +168,8 @@ ALL = (
     _valkey("9.1.2", "forky"),
     _valkey("8.1.8", "trixie"),
     _python("python-3.13", "docker.io/library/python", "3.13-slim", ("{minor}-slim", "{version}-slim")),
-    # The public image has no bytecode, so that each Pod compiles what it imports, for a second and more. That is the
-    # same each time, so tests start most of their Pods from this one.
+    # The public image has no bytecode, so each Pod spends a second or more compiling its imports. Most tests use this
+    # precompiled image instead.
     _python("python-3.13-bytecode", "localhost/python", "3.13", ("{minor}",), bytecode="usr/lib/python3.13"),
     Recipe(
         name="redis-exporter",

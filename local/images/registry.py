@@ -1,4 +1,4 @@
-"""Pulling an image where a registry answers: through a containerd of our own that lives as long as the pull."""
+"""Pulling images from a registry, with a temporary containerd instance."""
 
 import os
 import socket
@@ -14,38 +14,38 @@ from pathlib import Path
 
 from ..packages import SYSTEM_PATH
 
-_ANSWER_TIMEOUT_S = 3.0
+_PROBE_TIMEOUT_S = 3.0
 _START_TIMEOUT_S = 15.0
 _PULL_TIMEOUT_S = 300
-# The names in references say one thing, the addresses of the registries another.
-_ADDRESSES = {"docker.io": "registry-1.docker.io"}
+# Registries that serve their API from a different host than the one in image references.
+_API_HOSTS = {"docker.io": "registry-1.docker.io"}
 
 
 class PullError(Exception):
-    """A registry answered, but the image couldn't be had from it."""
+    """An image could not be pulled from a reachable registry."""
 
 
 @cache
-def answers(host: str) -> bool:
-    """Whether a registry speaks the distribution API under this name. Asked once; never takes long."""
-    address = _ADDRESSES.get(host, host)
+def is_reachable(host: str) -> bool:
+    """Return whether the host serves the OCI distribution API. The result is cached for this process."""
+    address = _API_HOSTS.get(host, host)
     try:
-        with urllib.request.urlopen(f"https://{address}/v2/", timeout=_ANSWER_TIMEOUT_S) as response:
+        with urllib.request.urlopen(f"https://{address}/v2/", timeout=_PROBE_TIMEOUT_S) as response:
             return bool(response.status == 200)
     except urllib.error.HTTPError as error:
-        # 401 is the answer of a registry that wants a token first, and gives one to everybody for a public image.
+        # A registry with token authentication returns 401, and issues anonymous tokens for public images.
         return error.code == 401 and error.headers.get("WWW-Authenticate", "").startswith("Bearer")
     except (OSError, ValueError):
         return False
 
 
-def host_of(ref: str) -> str:
-    """The registry in a fully qualified reference."""
+def registry_host(ref: str) -> str:
+    """Return the registry host of a fully qualified reference."""
     return ref.partition("/")[0]
 
 
 def pull(ref: str, refs: tuple[str, ...], target: Path, *, options: tuple[str, ...] = ()) -> None:
-    """Pull an image and write it to an archive under all these names. Raises PullError."""
+    """Pull `ref` and export it to the archive `target`, also tagged with `refs`. Raises PullError."""
     with tempfile.TemporaryDirectory(prefix="valkey-local-pull-") as folder, _containerd(Path(folder)) as socket_path:
         _ctr(socket_path, "pull", *options, ref)
         for other in refs:
@@ -57,13 +57,13 @@ def pull(ref: str, refs: tuple[str, ...], target: Path, *, options: tuple[str, .
 def _ctr(socket_path: Path, *arguments: str) -> None:
     command = ["ctr", "--address", str(socket_path), "images", *arguments]
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             command, check=False, env=_environment(), capture_output=True, text=True, timeout=_PULL_TIMEOUT_S
         )
     except subprocess.TimeoutExpired as error:
-        raise PullError(f"{' '.join(command)} took more than {_PULL_TIMEOUT_S} s") from error
-    if done.returncode != 0:
-        raise PullError(f"{' '.join(command)}: {done.stderr.strip()}")
+        raise PullError(f"{' '.join(command)} timed out after {_PULL_TIMEOUT_S} s") from error
+    if result.returncode != 0:
+        raise PullError(f"{' '.join(command)}: {result.stderr.strip()}")
 
 
 @contextmanager
@@ -72,7 +72,7 @@ def _containerd(folder: Path) -> Generator[Path]:
     config = folder / "config.toml"
     config.write_text(
         f'version = 2\nroot = "{folder}/root"\nstate = "{folder}/state"\n'
-        # The second would make /opt/containerd on the host, which nobody would remove.
+        # The opt plugin would create /opt/containerd on the host and leave it behind.
         'disabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt"]\n'
         f'[grpc]\naddress = "{socket_path}"\n'
     )
@@ -85,7 +85,7 @@ def _containerd(folder: Path) -> Generator[Path]:
             stderr=subprocess.STDOUT,
         )
     try:
-        _wait_for(socket_path, process)
+        _wait_for_socket(socket_path, process)
         yield socket_path
     finally:
         process.terminate()
@@ -96,11 +96,11 @@ def _containerd(folder: Path) -> Generator[Path]:
             process.wait()
 
 
-def _wait_for(socket_path: Path, process: "subprocess.Popen[bytes]") -> None:
+def _wait_for_socket(socket_path: Path, process: "subprocess.Popen[bytes]") -> None:
     deadline = time.monotonic() + _START_TIMEOUT_S
     while time.monotonic() < deadline:
         if process.poll() is not None:
-            raise PullError(f"containerd ended with exit code {process.returncode}")
+            raise PullError(f"containerd exited with code {process.returncode}")
         with socket.socket(socket.AF_UNIX) as probe:
             try:
                 probe.connect(str(socket_path))
@@ -108,7 +108,7 @@ def _wait_for(socket_path: Path, process: "subprocess.Popen[bytes]") -> None:
                 time.sleep(0.05)
             else:
                 return
-    raise PullError(f"containerd didn't answer within {_START_TIMEOUT_S:.0f} s")
+    raise PullError(f"containerd did not accept connections within {_START_TIMEOUT_S:.0f} s")
 
 
 def _environment() -> dict[str, str]:

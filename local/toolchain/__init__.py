@@ -1,1 +1,1 @@
-"""How the tools of the local platform are found or built: recipes, the Go that builds them, and the build itself."""
+"""Discovery and building of the tools: build recipes, the Go toolchain, and the tools already on the host."""

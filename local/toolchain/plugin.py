@@ -1,7 +1,7 @@
-"""Pulumi's Kubernetes provider, where Pulumi looks for its plugins.
+"""Installation of Pulumi's Kubernetes provider into a plugin directory.
 
-It isn't put on PATH: Pulumi takes a plugin on PATH for one under development, whatever its version, and warns of it in
-each preview and update. Nor can a provider be asked for its version from outside; the name of a plugin's folder tells.
+The provider is kept off PATH: Pulumi treats a plugin on PATH as a development build, ignores its version and warns in
+every preview and update. The binary has no version flag, so the directory name identifies the version.
 """
 
 import filecmp
@@ -17,36 +17,36 @@ _FOLDER = f"resource-kubernetes-v{PROVIDER_VERSION}"
 
 
 def installed() -> Path | None:
-    """The provider of the right version among the user's own plugins, or None."""
+    """Return the provider from the user's own Pulumi home if the required version is installed, otherwise None."""
     home = Path(os.environ.get("PULUMI_HOME") or Path.home() / ".pulumi").expanduser()
     if home.is_relative_to(state_dir()):
-        return None  # In a shell of the local platform: what is there was provided by us.
+        return None  # This is the local environment's Pulumi home, so install() put the plugin there.
     folder = home / "plugins" / _FOLDER
-    # Pulumi leaves this file beside a folder that it hasn't filled yet.
-    half_made = folder.with_name(f"{folder.name}.partial").exists()
-    return folder / PROVIDER.name if (folder / PROVIDER.name).exists() and not half_made else None
+    # Pulumi keeps a .partial file next to a plugin directory until the installation completes.
+    incomplete = folder.with_name(f"{folder.name}.partial").exists()
+    return folder / PROVIDER.name if (folder / PROVIDER.name).exists() and not incomplete else None
 
 
-def provide(provider: Path, home: Path) -> Path:
-    """Make the provider a plugin of this Pulumi home ($PULUMI_HOME); the program there. Idempotent.
+def install(provider: Path, home: Path) -> Path:
+    """Install the provider into the Pulumi home `home` and return the installed path. Idempotent.
 
-    It takes no space where both are on one filesystem.
+    Uses a hard link if possible, otherwise a copy. Replaces a different build of the same version.
     """
     folder = home / "plugins" / _FOLDER
-    there = folder / PROVIDER.name
-    if there.exists() and filecmp.cmp(provider, there):
-        return there
+    target = folder / PROVIDER.name
+    if target.exists() and filecmp.cmp(provider, target):
+        return target
 
-    def make(workplace: Path) -> None:
-        made = workplace / folder.name
-        made.mkdir()
+    def make(work_dir: Path) -> None:
+        staged = work_dir / folder.name
+        staged.mkdir()
         try:
-            os.link(provider, made / PROVIDER.name)
-        except OSError:  # Another filesystem, or one without links.
-            shutil.copy2(provider, made / PROVIDER.name)
+            os.link(provider, staged / PROVIDER.name)
+        except OSError:  # Different filesystem, or no hard link support.
+            shutil.copy2(provider, staged / PROVIDER.name)
 
     with exclusive(home / "plugins" / f".{folder.name}.replacing"):
-        if folder.exists() and not (there.exists() and filecmp.cmp(provider, there)):
-            shutil.rmtree(folder)  # Built from another recipe.
+        if folder.exists() and not (target.exists() and filecmp.cmp(provider, target)):
+            shutil.rmtree(folder)  # Built from a different recipe.
         make_once(folder, make)
-    return there
+    return target

@@ -1,7 +1,7 @@
-"""What is built, from which pinned Go modules, and what it is made of besides.
+"""Build recipes for the Go tools.
 
-The versions stand in the go.mod of each tool's folder, and only there; a key of that folder and of the recipe names
-what was built, so that a change of either builds anew and nothing else does.
+Versions are pinned in each tool's go.mod. A tool's cache key covers its go.mod, go.sum, Go sources and the `repr` of
+its recipe. Editing a Go comment, or renaming `Recipe`, `ModuleFile` or one of their fields, causes a rebuild.
 """
 
 import json
@@ -9,14 +9,15 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ..cache import key_of
+from ..cache import cache_key
 
 TOOLS = Path(__file__).resolve().parent.parent / "tools"
-"""One folder for each tool: go.mod, go.sum, and the sources where the module has no main package of its own."""
+"""One directory per tool: go.mod, go.sum, and Go sources if the upstream module has no usable main package."""
 
 PROVIDER_VERSION = "4.25.0"
-"""Of Pulumi's Kubernetes provider: the version of the Python package pulumi-kubernetes that goes with it. The
-provider's Go module carries no version of its own."""
+"""Version of Pulumi's Kubernetes provider. It must match the Python package pulumi-kubernetes. It is set here because
+the provider's Go module has no release version.
+"""
 
 _STRIPPED = "-s -w"
 _KUBE_BASE = "k8s.io/component-base/version"
@@ -27,13 +28,13 @@ _ROUTER = "github.com/cloudnativelabs/kube-router/v2"
 
 @dataclass(frozen=True)
 class ModuleFile:
-    """A file of a module that takes part in a build, beside what the compiler finds by itself."""
+    """A non-Go file that a build needs from a Go module."""
 
     module: str
     path: str
-    """In the module."""
+    """Path relative to the module root."""
     version: str | None = None
-    """Of a JSON file: what to write into its field `version`."""
+    """For a JSON file, the value to write into its `version` field."""
 
     @property
     def name(self) -> str:
@@ -42,25 +43,25 @@ class ModuleFile:
 
 @dataclass(frozen=True)
 class Recipe:
-    """How one tool is built."""
+    """Instructions for building one tool."""
 
     name: str
-    """Of the folder with its go.mod, and of the program."""
+    """Name of the tool's directory under `TOOLS`, and of the binary."""
     package: str = "."
-    """The main package."""
+    """Import path of the main package."""
     ldflags: str = _STRIPPED
     links: tuple[str, ...] = ()
-    """Names under which the one program acts as several; the program's own name isn't used then."""
+    """Names of a multi-call binary. If set, the binary is installed under these names instead of `name`."""
     sources: tuple[ModuleFile, ...] = ()
-    """Copied beside the main package before the build."""
+    """Files to copy next to the main package before the build."""
     scripts: tuple[ModuleFile, ...] = ()
-    """Installed beside the program."""
+    """Executable files to install next to the binary."""
     static: bool = False
-    """Without the C library, for a container image that hasn't got one."""
+    """Whether to build without cgo, for a container image that has no C library."""
     packages: tuple[str, ...] = field(default=(), repr=False, compare=False)
-    """Of conda-forge, that have the same programs: they are taken from there where that can be."""
+    """Packages on conda-forge with the same programs. They are preferred over compiling."""
     cost_s: int = field(default=0, repr=False, compare=False)
-    """About how long a build from nothing takes on two cores: the longest go first."""
+    """Approximate seconds for an uncached build on two cores. The longest builds start first."""
 
     @property
     def folder(self) -> Path:
@@ -68,48 +69,48 @@ class Recipe:
 
     @property
     def programs(self) -> tuple[str, ...]:
-        """All that the build puts in the tool's folder."""
+        """Names of all files that the build puts in the tool's cache directory."""
         return (*(self.links or (self.name,)), *(script.name for script in self.scripts))
 
     def key(self) -> str:
-        """Stands for everything that decides what comes out, but for Go's own version."""
+        """Return the cache key: a hash of the recipe and its source files. The Go version is not included."""
         parts = [repr(self).encode()]
         for path in sorted(module_files(self.folder)):
             parts += [path.relative_to(self.folder).as_posix().encode(), path.read_bytes()]
-        return key_of(parts)
+        return cache_key(parts)
 
 
 def module_files(folder: Path) -> list[Path]:
-    """The files of a tool's folder that its build needs; tests and generated files are not among them."""
+    """Return go.mod, go.sum and the non-test Go sources in a tool's directory."""
     sources = [path for path in folder.rglob("*.go") if not path.name.endswith("_test.go")]
     return [folder / "go.mod", folder / "go.sum", *sources]
 
 
 def required_go(recipes: Iterable[Recipe]) -> tuple[int, ...]:
-    """The least version of Go that all these modules accept, as in (1, 26, 6)."""
+    """Return the minimum Go version that satisfies all recipes, e.g. (1, 26, 6)."""
     return max(go_directive((recipe.folder / "go.mod").read_text()) for recipe in recipes)
 
 
 def go_directive(go_mod: str) -> tuple[int, ...]:
-    """The version in the `go` line of a go.mod."""
+    """Return the version in the `go` directive of a go.mod. Raises ValueError if there is none."""
     for line in go_mod.splitlines():
         words = line.split()
         if len(words) == 2 and words[0] == "go":
             return tuple(int(number) for number in words[1].split("."))
-    raise ValueError("this go.mod has no go line")
+    raise ValueError("go.mod has no go directive")
 
 
 def pinned(tool: str, module: str) -> str:
-    """The version of a module in a tool's go.mod, as in v1.34.4."""
+    """Return the version of a module in a tool's go.mod, e.g. "v1.34.4". Raises ValueError if it is not listed."""
     for line in (TOOLS / tool / "go.mod").read_text().splitlines():
         words = line.removeprefix("require").split()
         if len(words) >= 2 and words[0] == module and words[1].startswith("v"):
             return words[1]
-    raise ValueError(f"the go.mod of {tool} doesn't pin {module}")
+    raise ValueError(f"the go.mod of {tool} does not pin {module}")
 
 
 def compact_json(text: bytes, version: str | None) -> bytes:
-    """The same JSON without white space, with its field `version` set where one is given."""
+    """Return the JSON without whitespace, with its `version` field set if `version` is given."""
     content = json.loads(text)
     if version is not None:
         content["version"] = version
@@ -143,11 +144,11 @@ PROVIDER = Recipe(
 )
 KUBERNETES = Recipe(
     "kubernetes",
-    # The kubelet and the API server tell one another's versions apart by what is set here.
+    # The components report these values as their version, which version skew checks depend on.
     ldflags=f"{_STRIPPED} -X {_KUBE_BASE}.gitVersion=v{KUBERNETES_VERSION}"
     f" -X {_KUBE_BASE}.gitMajor=1 -X {_KUBE_BASE}.gitMinor={KUBERNETES_VERSION.split('.')[1]}",
     links=("kube-apiserver", "kube-controller-manager", "kube-proxy", "kube-scheduler", "kubectl", "kubelet"),
-    # The same minor version, in the newest release that there is.
+    # The latest patch release of the same minor version.
     packages=tuple(
         f"kubernetes-{part}={KUBERNETES_VERSION.rpartition('.')[0]}" for part in ("client", "node", "server")
     ),
@@ -162,9 +163,9 @@ KUBE_ROUTER = Recipe(
     cost_s=90,
 )
 PAUSE = Recipe("pause", static=True, cost_s=10)
-"""Part of a container image."""
+"""The binary in the Pod sandbox image."""
 ACTIONLINT = Recipe("actionlint", "github.com/rhysd/actionlint/cmd/actionlint", cost_s=20)
-"""Checks the CI examples; the tests build it when they need it."""
+"""Linter for the GitHub Actions example. Only the tests build it."""
 
 TOOLS_TO_RUN = (PULUMI, LANGUAGE_HOST, PROVIDER, KUBERNETES, ETCD, COREDNS, KUBE_ROUTER)
 ALL = (*TOOLS_TO_RUN, PAUSE, ACTIONLINT)

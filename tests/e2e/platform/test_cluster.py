@@ -29,7 +29,7 @@ def test_a_second_up_changes_nothing(kube: Kube) -> None:
     done = local("up")
     assert done.code == 0, done.err
     assert "repairing" not in done.err
-    assert "anew" not in done.err
+    assert "recreating" not in done.err
     assert before == [item["metadata"]["uid"] for item in kube.request("GET", "/api/v1/nodes")["items"]]
     assert local("status").code == 0
     # A few seconds are for a machine that does much else besides.

@@ -66,7 +66,7 @@ def test_a_cut_between_two_nodes_spares_the_third(namespace: Namespace) -> None:
     namespace.hears("PONG", "on1", addresses[3])
     namespace.hears("PONG", "on3", addresses[2])
     shown = local("status")
-    assert "everything from node1 to node2 is lost" in shown.out
+    assert "dropping all packets from node1 to node2" in shown.out
     assert local("heal", "2", "1").code == 0
     namespace.hears("PONG", "on1", addresses[2])
 
@@ -87,7 +87,7 @@ def test_a_cut_in_one_direction(namespace: Namespace) -> None:
     assert local("cut", "1", "2", "--one-way").code == 0
     # Without answers there is no connection in the other direction either; a third one shows who still hears whom.
     assert namespace.reply("on1", addresses[2]) == SILENCE
-    assert "everything from node2" not in local("status").out
+    assert "all packets from node2" not in local("status").out
     assert local("heal").code == 0
     namespace.hears("PONG", "on1", addresses[2])
 
@@ -95,7 +95,7 @@ def test_a_cut_in_one_direction(namespace: Namespace) -> None:
 def test_a_lossy_network_still_carries(namespace: Namespace) -> None:
     addresses = _servers(namespace)
     assert local("cut", "1", "3", "--loss", "20").code == 0
-    assert "20 % of the packets" in local("status").out
+    assert "20% of packets" in local("status").out
     eventually("one gets through", lambda: namespace.reply("on1", addresses[3]) == "PONG", timeout_s=30)
 
 
@@ -125,7 +125,7 @@ def test_up_repairs_every_fault(namespace: Namespace) -> None:
         assert done.code == 0, done.err
     repaired = local("up")
     assert repaired.code == 0, repaired.err
-    assert "anew" not in repaired.err
+    assert "recreating" not in repaired.err
     for pod in ("on1", "on2", "on3"):
         # Up, but its container may still be on its way.
         eventually(f"{pod} serves", lambda name=pod: _serves(namespace, name), timeout_s=60)
@@ -140,7 +140,7 @@ def _serves(namespace: Namespace, pod: str) -> bool:
     ("arguments", "said"),
     [
         (("node", "kill", "4"), "there is no node 4"),
-        (("cut", "1", "node9"), "node9 is no machine"),
+        (("cut", "1", "node9"), "unknown machine 'node9'"),
         (("cut", "1", "1"), "the same machine"),
         (("heal", "1"), "heal takes two machines"),
     ],

@@ -25,7 +25,7 @@ def test_up_brings_back_what_was_killed_with_its_data(standing: Own) -> None:
     standing.kubectl("create", "configmap", "kept", "--from-literal=key=value")
     kill(processes_of(standing.identity))
     again = standing.up()
-    assert "anew" not in again.err
+    assert "recreating" not in again.err
     assert standing.kubectl("get", "configmap", "kept", "-o", "jsonpath={.data.key}") == "value"
 
 
@@ -34,7 +34,7 @@ def test_up_brings_back_one_machine(standing: Own, machine: str) -> None:
     standing.up()
     others = {name: process_one(name, standing.state) for name in ("control-plane", "node1", "node2", "node3")}
     os.kill(others.pop(machine), signal.SIGKILL)
-    assert "anew" not in standing.up().err
+    assert "recreating" not in standing.up().err
     assert {name: process_one(name, standing.state) for name in others} == others
 
 

@@ -1,4 +1,4 @@
-"""The language host has tests of its own, in Go; they run with the rest."""
+"""The Go tests of the Pulumi Python language host."""
 
 import subprocess
 
@@ -8,12 +8,12 @@ from local.progress import Progress
 from local.toolchain import build, golang, recipes
 
 
-# On a fresh machine it compiles what the tools of the local cluster, which are built beside it, are made of, too.
+# With an empty Go cache, this compiles the Pulumi SDK, possibly while the tools are being built.
 @pytest.mark.timeout(1200)
-def test_the_language_host_passes_its_tests() -> None:
+def test_language_host_go_tests_pass() -> None:
     go = golang.find(Progress())
     done = subprocess.run(
-        # Vet would go through all that Pulumi's engine is made of, beside the builds that other tests wait for.
+        # go vet would analyze all Pulumi dependencies and slow down the builds that other tests wait for.
         [go.command, "test", "-trimpath", "-count=1", "-vet=off", "./..."],
         check=False,
         cwd=recipes.LANGUAGE_HOST.folder,

@@ -1,4 +1,4 @@
-"""Pulling from a registry that is real but for what it holds: a real containerd, real HTTP, one image."""
+"""Pulling an image with a real containerd from a minimal HTTP registry."""
 
 import hashlib
 import json
@@ -21,17 +21,17 @@ from local.progress import Progress
 
 @dataclass(frozen=True)
 class Registry:
-    """A registry on this machine with one image, valkey/valkey:9.1.2."""
+    """A registry on localhost that serves one image, valkey/valkey:9.1.2."""
 
     host: str
     ref: str
 
 
 def _blobs(folder: Path) -> dict[str, tuple[str, bytes]]:
-    """What the registry serves, by the end of its path: media type and content.
+    """Return the registry's content as (media type, bytes), keyed by the last segment of the URL path.
 
-    As with public images, the tag stands for several platforms, also for one whose programs run on this machine too; of
-    the others nothing must be asked for.
+    As with public images, the index lists several platforms, including one that is compatible with this host. Only the
+    native platform is served, so a request for any other fails.
     """
     root = folder / "root"
     root.mkdir()
@@ -40,30 +40,30 @@ def _blobs(folder: Path) -> dict[str, tuple[str, bytes]]:
     content = (folder / "layer.tar").read_bytes()
     config = json.dumps(archive.image_config(Config(command=("/hello",)), digest)).encode()
 
-    def described(media_type: str, data: bytes) -> dict[str, Any]:
+    def descriptor(media_type: str, data: bytes) -> dict[str, Any]:
         return {"mediaType": media_type, "digest": f"sha256:{hashlib.sha256(data).hexdigest()}", "size": len(data)}
 
     manifest_type = "application/vnd.oci.image.manifest.v1+json"
-    layers = [described("application/vnd.oci.image.layer.v1.tar", content)]
+    layers = [descriptor("application/vnd.oci.image.layer.v1.tar", content)]
     manifest = {
         "schemaVersion": 2,
         "mediaType": manifest_type,
-        "config": described("application/vnd.oci.image.config.v1+json", config),
+        "config": descriptor("application/vnd.oci.image.config.v1+json", config),
         "layers": layers,
     }
     top = json.dumps(manifest).encode()
-    served = {described("", data)["digest"]: ("application/octet-stream", data) for data in (content, config)}
-    served[described("", top)["digest"]] = (manifest_type, top)
+    served = {descriptor("", data)["digest"]: ("application/octet-stream", data) for data in (content, config)}
+    served[descriptor("", top)["digest"]] = (manifest_type, top)
     index_type = "application/vnd.oci.image.index.v1+json"
-    here = archive.image_config(Config(), digest)["architecture"]
-    runs_too = {"architecture": "arm", "variant": "v7"} if here == "arm64" else {"architecture": "386"}
+    native = archive.image_config(Config(), digest)["architecture"]
+    compatible = {"architecture": "arm", "variant": "v7"} if native == "arm64" else {"architecture": "386"}
     platforms = [
-        {**described(manifest_type, top), "platform": {"os": "linux", "architecture": here}},
-        {**described(manifest_type, b"older"), "platform": {"os": "linux", **runs_too}},
-        {**described(manifest_type, b"elsewhere"), "platform": {"os": "linux", "architecture": "s390x"}},
+        {**descriptor(manifest_type, top), "platform": {"os": "linux", "architecture": native}},
+        {**descriptor(manifest_type, b"older"), "platform": {"os": "linux", **compatible}},
+        {**descriptor(manifest_type, b"elsewhere"), "platform": {"os": "linux", "architecture": "s390x"}},
     ]
     index = json.dumps({"schemaVersion": 2, "mediaType": index_type, "manifests": platforms}).encode()
-    served[described("", index)["digest"]] = served["9.1.2"] = (index_type, index)
+    served[descriptor("", index)["digest"]] = served["9.1.2"] = (index_type, index)
     return served
 
 
@@ -100,7 +100,7 @@ def served(tmp_path: Path) -> Iterator[Registry]:
     server.server_close()
 
 
-def test_a_pulled_image_is_an_archive_that_nodes_take_under_all_its_names(served: Registry, tmp_path: Path) -> None:
+def test_pulled_image_can_be_imported_with_all_its_tags(served: Registry, tmp_path: Path) -> None:
     packages.ensure(Progress())
     target = tmp_path / "image.tar"
     names = (served.ref, f"{served.host}/valkey/valkey:9.1")
@@ -114,7 +114,7 @@ def test_a_pulled_image_is_an_archive_that_nodes_take_under_all_its_names(served
     assert sorted(listed.split()) == sorted(names)
 
 
-def test_an_image_that_the_registry_lacks_is_an_error_that_says_so(served: Registry, tmp_path: Path) -> None:
+def test_missing_image_raises_pull_error_with_its_tag(served: Registry, tmp_path: Path) -> None:
     packages.ensure(Progress())
     missing = f"{served.host}/valkey/valkey:9.9.9"
     with pytest.raises(registry.PullError, match=r"9\.9\.9"):

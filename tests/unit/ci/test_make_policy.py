@@ -78,7 +78,7 @@ def test_it_runs_what_ci_runs_and_says_by_which_rules(tools: Path, stack: str, p
     name = stack or "local"
     wanted = COMMANDS["preview"].replace('"$STACK"', name).replace('"policies/profiles/$STACK.json"', "")
     assert ran["out"].splitlines()[0] == f"{wanted.strip()} policies/profiles/{rules}.json"
-    assert ran["err"] == f"Stack {name}, judged by policies/profiles/{rules}.json\n"
+    assert ran["err"] == f"Checking stack {name} against policies/profiles/{rules}.json\n"
     assert ran["code"] == "0"
 
 
@@ -88,8 +88,8 @@ def test_a_stack_without_rules_is_refused(tools: Path, words: dict[str, str]) ->
     assert ran["code"] == "2"
     assert ran["out"] == ""
     stack, missing = words["STACK"], words.get("PROFILE", words["STACK"])
-    assert f"policies/profiles/{missing}.json doesn't exist" in ran["err"]
-    assert "(there are dev prod staging)" in ran["err"]
+    assert f"policies/profiles/{missing}.json does not exist" in ran["err"]
+    assert "(available profiles: dev prod staging)" in ran["err"]
     # Whoever mistypes the profile of a stack that has its own isn't led to milder rules, or to write over them.
     has_own = stack == "prod"
     assert (f"make policy STACK={stack}\n" in ran["err"]) is has_own
@@ -145,8 +145,8 @@ def test_of_a_missing_stack_it_says_which_backend_was_asked(
     ran = run(tools, on_path=on_path, stacks="prod", STACK="dev", **variables)
     assert ran["code"] == "2"  # make's own
     lines = ran["err"].splitlines()
-    asked = next(number for number, line in enumerate(lines) if f"The backend that was asked: {backend}." in line)
-    assert lines[asked + 1].strip() == command.replace("{tools}", str(tools))
+    asked = next(number for number, line in enumerate(lines) if line.endswith(f"in backend {backend}"))
+    assert lines[asked + 2].strip() == command.replace("{tools}", str(tools))
     # What is encrypted with the local platform's passphrase is of no use to a team.
     assert ("encryptionsalt" in ran["err"]) is command.startswith("eval")
 

@@ -14,13 +14,13 @@ from local.toolchain import build, golang, recipes
 from local.toolchain.golang import Go, parse
 
 
-def test_versions_of_go_compare_as_numbers() -> None:
+def test_go_versions_compare_numerically() -> None:
     assert parse("go1.26.10") > parse("go1.26.6") > parse("go1.9")
     assert parse("go1.27rc1") == (1, 27)
     assert parse("devel") == ()
 
 
-def test_a_go_that_is_too_old_is_not_taken(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_outdated_go_is_not_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     old = tmp_path / "go"
     old.write_text("#!/bin/sh\necho go1.19.8\n")
     old.chmod(0o755)
@@ -36,7 +36,7 @@ def _no_network(target: Path) -> None:
     raise BuildError(f"no network for {target.name}")
 
 
-def test_a_module_that_cannot_be_had_now_is_asked_for_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_module_download_is_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     monkeypatch.setattr(build, "_PAUSES_S", (0.0, 0.0))
     script = tmp_path / "go"
@@ -53,7 +53,7 @@ def test_a_module_that_cannot_be_had_now_is_asked_for_again(tmp_path: Path, monk
     assert (tmp_path / "tries").read_text().count("x") == 3 + 3
 
 
-def test_a_build_without_enough_memory_says_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_killed_compiler_is_reported_as_out_of_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     script = tmp_path / "go"
     script.write_text("#!/bin/sh\necho 'example.org/a: /usr/lib/go/pkg/tool/compile: signal: killed' >&2\nexit 1\n")
@@ -63,23 +63,23 @@ def test_a_build_without_enough_memory_says_so(tmp_path: Path, monkeypatch: pyte
         build._go(["build"], Go(script, "go1.26.6"), tmp_path / "source", recipes.PAUSE, timeout_s=10)
 
 
-def test_a_build_ends_with_whoever_waits_for_it(tmp_path: Path) -> None:
-    """As where `make up` is stopped by a deadline: it would go on for half an hour."""
-    noted = tmp_path / "pid"
-    command = ["sh", "-c", f"echo $$ >{noted}; exec sleep 60"]
-    building = (
+def test_build_is_terminated_when_its_parent_dies(tmp_path: Path) -> None:
+    """If a timeout kills `make up`, the build must not keep running for half an hour."""
+    pid_file = tmp_path / "pid"
+    command = ["sh", "-c", f"echo $$ >{pid_file}; exec sleep 60"]
+    script = (
         "from pathlib import Path; from local.toolchain import build, recipes; "
         f"build._run({command}, Path('/'), recipes.PAUSE, Path('{tmp_path}/log'), 60)"
     )
-    waiting = subprocess.Popen([sys.executable, "-c", building])
-    await_that(lambda: noted.exists() and noted.read_text().endswith("\n"))
-    waiting.terminate()
-    waiting.wait()
-    await_that(lambda: not Path("/proc", noted.read_text().strip()).exists())
+    parent = subprocess.Popen([sys.executable, "-c", script])
+    wait_until(lambda: pid_file.exists() and pid_file.read_text().endswith("\n"))
+    parent.terminate()
+    parent.wait()
+    wait_until(lambda: not Path("/proc", pid_file.read_text().strip()).exists())
 
 
-def await_that(true: Callable[[], bool]) -> None:
+def wait_until(condition: Callable[[], bool]) -> None:
     deadline = time.monotonic() + 20
-    while not true():
+    while not condition():
         assert time.monotonic() < deadline
         time.sleep(0.05)

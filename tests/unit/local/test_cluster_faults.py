@@ -1,10 +1,10 @@
-"""Which machines a cut is between, and the packet filter that it comes to."""
+"""Resolution of machine names for network cuts, and the resulting iptables rules."""
 
 from pathlib import Path
 
 import pytest
 
-from local.cluster.faults import Loss, ends, rules
+from local.cluster.faults import Loss, iptables_rules, resolve_pairs
 from local.cluster.layout import CONTROL_PLANE, Layout
 from local.errors import LocalError
 
@@ -12,7 +12,7 @@ LAYOUT = Layout(Path("/somewhere"))
 
 
 @pytest.mark.parametrize(
-    ("near", "far", "pairs"),
+    ("source", "target", "pairs"),
     [
         ("node1", "node2", [("node1", "node2", False)]),
         ("1", "3", [("node1", "node3", False)]),
@@ -28,18 +28,18 @@ LAYOUT = Layout(Path("/somewhere"))
         ),
     ],
 )
-def test_ends(near: str, far: str, pairs: list[tuple[str, str, bool]]) -> None:
-    assert ends(LAYOUT, near, far) == pairs
+def test_names_resolve_to_machine_pairs(source: str, target: str, pairs: list[tuple[str, str, bool]]) -> None:
+    assert resolve_pairs(LAYOUT, source, target) == pairs
 
 
-@pytest.mark.parametrize(("near", "far"), [("node4", "1"), ("1", "node9"), ("others", "1"), ("1", "1"), ("1", "")])
-def test_what_is_no_machine_is_refused(near: str, far: str) -> None:
+@pytest.mark.parametrize(("source", "target"), [("node4", "1"), ("1", "node9"), ("others", "1"), ("1", "1"), ("1", "")])
+def test_invalid_machine_pair_is_rejected(source: str, target: str) -> None:
     with pytest.raises(LocalError):
-        ends(LAYOUT, near, far)
+        resolve_pairs(LAYOUT, source, target)
 
 
-def test_a_cut_drops_all_that_the_other_sends() -> None:
-    text = rules(LAYOUT, "node2", [Loss("node1", "node2", 100), Loss("node2", "node1", 100)])
+def test_full_cut_drops_all_packets_from_the_sender_and_its_pods() -> None:
+    text = iptables_rules(LAYOUT, "node2", [Loss("node1", "node2", 100), Loss("node2", "node1", 100)])
     assert text.splitlines() == [
         "*raw",
         ":VALKEY-LOCAL-CUT - [0:0]",
@@ -49,20 +49,20 @@ def test_a_cut_drops_all_that_the_other_sends() -> None:
     ]
 
 
-def test_a_loss_drops_a_share() -> None:
-    text = rules(LAYOUT, "node2", [Loss(CONTROL_PLANE, "node2", 25)])
+def test_partial_loss_drops_packets_at_random() -> None:
+    text = iptables_rules(LAYOUT, "node2", [Loss(CONTROL_PLANE, "node2", 25)])
     assert "-s 10.201.0.1 -m statistic --mode random --probability 0.25 -j DROP" in text
 
 
-def test_names_are_still_answered_when_only_the_api_server_is_cut_off() -> None:
-    at_node = rules(LAYOUT, "node2", [Loss(CONTROL_PLANE, "node2", 100, keep_dns=True)]).splitlines()
+def test_api_cut_exempts_dns() -> None:
+    at_node = iptables_rules(LAYOUT, "node2", [Loss(CONTROL_PLANE, "node2", 100, keep_dns=True)]).splitlines()
     assert at_node[2:4] == [
         "-A VALKEY-LOCAL-CUT -s 10.201.0.1 -p udp --sport 53 -j RETURN",
         "-A VALKEY-LOCAL-CUT -s 10.201.0.1 -p tcp --sport 53 -j RETURN",
     ]
-    at_control_plane = rules(LAYOUT, CONTROL_PLANE, [Loss("node2", CONTROL_PLANE, 100, keep_dns=True)])
+    at_control_plane = iptables_rules(LAYOUT, CONTROL_PLANE, [Loss("node2", CONTROL_PLANE, 100, keep_dns=True)])
     assert "-s 10.244.2.0/24 -p udp --dport 53 -j RETURN" in at_control_plane
 
 
-def test_without_losses_the_chain_is_emptied() -> None:
-    assert rules(LAYOUT, "node1", []).splitlines() == ["*raw", ":VALKEY-LOCAL-CUT - [0:0]", "COMMIT"]
+def test_chain_is_flushed_when_there_are_no_cuts() -> None:
+    assert iptables_rules(LAYOUT, "node1", []).splitlines() == ["*raw", ":VALKEY-LOCAL-CUT - [0:0]", "COMMIT"]

@@ -1,18 +1,18 @@
-"""What a node's own words say about it, and how an answer of DNS is read."""
+"""Health checks of Node objects, and parsing of DNS responses."""
 
 import struct
 from typing import Any
 
 import pytest
 
-from local.cluster.dns_probe import address, question
-from local.cluster.health import node_faults
+from local.cluster.dns_probe import encode_query, parse_address
+from local.cluster.health import node_problems
 from local.cluster.layout import Node
 
 NODE = Node(2)
 
 
-def _item(**changes: Any) -> dict[str, Any]:
+def _node_object(**changes: Any) -> dict[str, Any]:
     item: dict[str, Any] = {
         "metadata": {
             "name": "node2",
@@ -24,42 +24,42 @@ def _item(**changes: Any) -> dict[str, Any]:
     return item | changes
 
 
-def test_a_node_in_order_has_no_faults() -> None:
-    assert node_faults(NODE, _item()) == []
+def test_healthy_node_has_no_problems() -> None:
+    assert node_problems(NODE, _node_object()) == []
 
 
 @pytest.mark.parametrize(
-    ("item", "said"),
+    ("item", "expected"),
     [
-        (_item(metadata={"name": "node2", "labels": {"kubernetes.io/hostname": "node2"}}), "lacks its labels"),
-        (_item(status={"conditions": []}), "no status yet"),
-        (_item(status={"conditions": [{"type": "Ready", "status": "Unknown", "message": "silent"}]}), "silent"),
-        (_item(spec={"taints": [{"key": "node.kubernetes.io/unreachable"}]}), "node.kubernetes.io/unreachable"),
+        (_node_object(metadata={"name": "node2", "labels": {"kubernetes.io/hostname": "node2"}}), "missing the labels"),
+        (_node_object(status={"conditions": []}), "no status yet"),
+        (_node_object(status={"conditions": [{"type": "Ready", "status": "Unknown", "message": "silent"}]}), "silent"),
+        (_node_object(spec={"taints": [{"key": "node.kubernetes.io/unreachable"}]}), "node.kubernetes.io/unreachable"),
     ],
 )
-def test_what_is_wrong_with_a_node_is_said(item: dict[str, Any], said: str) -> None:
-    (fault,) = node_faults(NODE, item)
-    assert fault.where == "node2"
-    assert said in fault.what
+def test_unhealthy_node_is_reported_with_the_cause(item: dict[str, Any], expected: str) -> None:
+    (problem,) = node_problems(NODE, item)
+    assert problem.component == "node2"
+    assert expected in problem.message
 
 
-def _answer(asked: bytes, *, code: int = 0, records: tuple[bytes, ...] = ()) -> bytes:
-    return asked[:2] + struct.pack("!5H", 0x8180 | code, 1, len(records), 0, 0) + asked[12:] + b"".join(records)
+def _response(query: bytes, *, code: int = 0, records: tuple[bytes, ...] = ()) -> bytes:
+    return query[:2] + struct.pack("!5H", 0x8180 | code, 1, len(records), 0, 0) + query[12:] + b"".join(records)
 
 
 def _record(kind: int, data: bytes, name: bytes = b"\xc0\x0c") -> bytes:
     return name + struct.pack("!2HIH", kind, 1, 30, len(data)) + data
 
 
-def test_the_first_address_of_an_answer_is_found() -> None:
-    asked = question("kubernetes.default.svc", 7)
+def test_first_a_record_is_returned() -> None:
+    query = encode_query("kubernetes.default.svc", 7)
     alias = _record(5, b"\x01a\x00")
-    assert address(_answer(asked, records=(alias, _record(1, bytes([10, 96, 0, 1])))), asked) == "10.96.0.1"
-    spelled = _record(1, bytes([10, 96, 0, 2]), name=b"\x03abc\x00")
-    assert address(_answer(asked, records=(spelled,)), asked) == "10.96.0.2"
+    assert parse_address(_response(query, records=(alias, _record(1, bytes([10, 96, 0, 1])))), query) == "10.96.0.1"
+    uncompressed = _record(1, bytes([10, 96, 0, 2]), name=b"\x03abc\x00")
+    assert parse_address(_response(query, records=(uncompressed,)), query) == "10.96.0.2"
 
 
-def test_an_answer_without_an_address_is_none() -> None:
-    asked = question("nowhere", 7)
-    assert address(_answer(asked, code=3), asked) is None
-    assert address(_answer(asked), asked) is None
+def test_response_without_an_a_record_returns_none() -> None:
+    query = encode_query("nowhere", 7)
+    assert parse_address(_response(query, code=3), query) is None
+    assert parse_address(_response(query), query) is None

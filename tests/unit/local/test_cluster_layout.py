@@ -1,4 +1,4 @@
-"""Names and addresses of a cluster, and what its parts are told about them."""
+"""Names and addresses of a cluster, and the component configuration derived from them."""
 
 import json
 from ipaddress import IPv4Network
@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from local.cluster import addons, control_plane, kubeconfigs, node
-from local.cluster.api import path_of
+from local.cluster.api import object_path
 from local.cluster.layout import (
     API_SERVICE,
     CONTROL_PLANE,
@@ -21,27 +21,27 @@ from local.cluster.layout import (
     STORAGE_CLASS,
     Layout,
 )
-from local.cluster.network import api_side, host_side, networks_of
+from local.cluster.network import api_side, host_side, source_networks
 from local.errors import LocalError
 
 LAYOUT = Layout(Path("/somewhere/state"))
 
 
-def test_nothing_of_a_cluster_overlaps() -> None:
+def test_subnets_and_addresses_do_not_overlap() -> None:
     networks = [FABRIC, SERVICES, PODS, HOST_LINKS]
     assert not [(a, b) for a in networks for b in networks if a is not b and a.overlaps(b)]
-    pods = [each.pods for each in LAYOUT.nodes]
+    pods = [cluster_node.pods for cluster_node in LAYOUT.nodes]
     assert not [(a, b) for a in pods for b in pods if a is not b and a.overlaps(b)]
     assert all(network.subnet_of(PODS) for network in pods)
-    addresses = {LAYOUT.control_plane_address, *(each.address for each in LAYOUT.nodes)}
+    addresses = {LAYOUT.control_plane_address, *(cluster_node.address for cluster_node in LAYOUT.nodes)}
     assert len(addresses) == 4
     assert all(address in FABRIC for address in addresses)
     assert API_SERVICE in SERVICES
     assert DNS_SERVICE in SERVICES
 
 
-def test_three_nodes_stand_in_three_zones() -> None:
-    assert [(each.name, each.zone) for each in LAYOUT.nodes] == [
+def test_each_node_is_in_its_own_zone() -> None:
+    assert [(cluster_node.name, cluster_node.zone) for cluster_node in LAYOUT.nodes] == [
         ("node1", "zone1"),
         ("node2", "zone2"),
         ("node3", "zone3"),
@@ -51,7 +51,7 @@ def test_three_nodes_stand_in_three_zones() -> None:
         LAYOUT.node(4)
 
 
-def test_two_clusters_share_nothing_on_the_host() -> None:
+def test_two_clusters_use_different_host_resources() -> None:
     other = Layout(Path("/somewhere/else"))
     assert LAYOUT.id != other.id
     assert LAYOUT.host_device != other.host_device
@@ -59,11 +59,11 @@ def test_two_clusters_share_nothing_on_the_host() -> None:
     assert Layout(Path("/somewhere/state")).id == LAYOUT.id
 
 
-def test_a_device_name_fits_the_kernel() -> None:
+def test_host_device_name_fits_the_kernel_limit() -> None:
     assert len(LAYOUT.host_device) <= 15
 
 
-def test_host_links_are_distinct_pairs_of_addresses() -> None:
+def test_host_links_are_distinct_point_to_point_subnets() -> None:
     links = list(LAYOUT.host_links())
     assert len(set(links)) == len(links) == HOST_LINKS.num_addresses // 4
     assert all(link.prefixlen == 30 and link.subnet_of(HOST_LINKS) for link in links)
@@ -71,14 +71,14 @@ def test_host_links_are_distinct_pairs_of_addresses() -> None:
     assert (str(host_side(link)), str(api_side(link))) == ("198.18.4.9/30", "198.18.4.10/30")
 
 
-def test_a_node_sends_from_its_own_address_and_its_pods() -> None:
-    assert networks_of(LAYOUT, "node2") == ("10.201.0.12", "10.244.2.0/24")
-    assert networks_of(LAYOUT, CONTROL_PLANE) == ("10.201.0.1",)
+def test_source_networks_include_the_pod_cidr() -> None:
+    assert source_networks(LAYOUT, "node2") == ("10.201.0.12", "10.244.2.0/24")
+    assert source_networks(LAYOUT, CONTROL_PLANE) == ("10.201.0.1",)
 
 
-def test_a_node_is_told_its_own_names_and_addresses() -> None:
-    each = LAYOUT.node(3)
-    files = node.files(LAYOUT, each, "registry/pause:1", Path("/plugins"))
+def test_node_config_has_the_node_name_and_addresses() -> None:
+    cluster_node = LAYOUT.node(3)
+    files = node.files(LAYOUT, cluster_node, "registry/pause:1", Path("/plugins"))
     etc = LAYOUT.machine_folder("node3") / "etc"
     kubelet = yaml.safe_load(files[etc / "kubelet.yaml"])
     assert kubelet["cgroupRoot"] == f"/{LAYOUT.id}/node3"
@@ -90,37 +90,37 @@ def test_a_node_is_told_its_own_names_and_addresses() -> None:
     assert network["plugins"][0]["ipam"]["ranges"] == [[{"subnet": "10.244.3.0/24"}]]
     proxy = yaml.safe_load(files[etc / "kube-proxy.yaml"])
     assert proxy["hostnameOverride"] == "node3"
-    # Anything else would write the whole host's connection tracking settings.
+    # Any other value would change the host's conntrack settings.
     assert proxy["conntrack"]["maxPerCore"] == 0
     assert 'sandbox_image = "registry/pause:1"' in files[etc / "containerd.toml"]
     assert 'bin_dir = "/plugins"' in files[etc / "containerd.toml"]
 
 
-def test_every_node_has_a_cni_network_of_its_own() -> None:
+def test_cni_network_names_are_unique() -> None:
     names: set[str] = set()
-    for each in LAYOUT.nodes:
-        files = node.files(LAYOUT, each, "pause", Path("/plugins"))
+    for cluster_node in LAYOUT.nodes:
+        files = node.files(LAYOUT, cluster_node, "pause", Path("/plugins"))
         conflist = next(text for path, text in files.items() if path.suffix == ".conflist")
         names.add(json.loads(conflist)["name"])
     assert len(names) == 3
 
 
-def test_dns_has_the_usual_settings() -> None:
+def test_corefile_has_the_kubeadm_defaults() -> None:
     corefile = control_plane.files(LAYOUT)[LAYOUT.machine_folder(CONTROL_PLANE) / "etc" / "Corefile"]
     for setting in ("kubernetes cluster.local", "ttl 30", "cache 30", "loadbalance", "pods insecure"):
         assert setting in corefile
 
 
-def test_the_provisioner_writes_where_the_nodes_look() -> None:
+def test_provisioner_paths_match_the_node_mounts() -> None:
     settings = json.loads(control_plane.files(LAYOUT)[LAYOUT.machine_folder(CONTROL_PLANE) / "etc" / "volumes.json"])
-    for each in LAYOUT.nodes:
-        covers = node.spec(LAYOUT, each, (), {}).covers
-        assert settings["host_folders"][each.name] == NODE_VOLUMES.replace("/var", covers["/var"], 1)
+    for cluster_node in LAYOUT.nodes:
+        covers = node.spec(LAYOUT, cluster_node, (), {}).covers
+        assert settings["host_folders"][cluster_node.name] == NODE_VOLUMES.replace("/var", covers["/var"], 1)
     assert settings["node_folder"] == NODE_VOLUMES
 
 
-def test_a_components_kubeconfig_names_its_own_key_only() -> None:
-    config = yaml.safe_load(kubeconfigs.of_component(LAYOUT, "kube-proxy-node1"))
+def test_component_kubeconfig_references_only_its_own_key() -> None:
+    config = yaml.safe_load(kubeconfigs.for_component(LAYOUT, "kube-proxy-node1"))
     assert config["users"][0]["user"] == {
         "client-certificate": "/somewhere/state/pki/kube-proxy-node1.crt",
         "client-key": "/somewhere/state/pki/kube-proxy-node1.key",
@@ -128,7 +128,7 @@ def test_a_components_kubeconfig_names_its_own_key_only() -> None:
     assert config["clusters"][0]["cluster"]["server"] == "https://10.201.0.1:6443"
 
 
-def test_a_cluster_is_given_dns_and_one_default_storage_class() -> None:
+def test_addons_include_dns_and_a_default_storage_class() -> None:
     manifests = {(item["kind"], item["metadata"]["name"]): item for item in addons.manifests(LAYOUT)}
     assert manifests["Service", "kube-dns"]["spec"]["clusterIP"] == str(DNS_SERVICE)
     assert manifests["EndpointSlice", "kube-dns"]["endpoints"][0]["addresses"] == ["10.201.0.1"]
@@ -154,5 +154,5 @@ def test_a_cluster_is_given_dns_and_one_default_storage_class() -> None:
         ),
     ],
 )
-def test_the_path_of_an_object(manifest: dict[str, object], path: str) -> None:
-    assert path_of(manifest) == path
+def test_api_path_is_derived_from_the_manifest(manifest: dict[str, object], path: str) -> None:
+    assert object_path(manifest) == path

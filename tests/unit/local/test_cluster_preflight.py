@@ -1,4 +1,4 @@
-"""What a host must have left for a cluster."""
+"""Host checks that run before a cluster is created."""
 
 import errno
 import os
@@ -10,40 +10,40 @@ from local.cluster import cgroups, preflight
 from local.errors import LocalError
 
 
-def test_a_host_with_enough_is_let_pass() -> None:
-    assert preflight.check(watchers=1) is None
+def test_enough_inotify_instances_pass() -> None:
+    assert preflight.check_inotify(instances=1) is None
 
 
-def test_a_host_without_enough_is_told_which_limit_and_what_to_do() -> None:
-    with pytest.raises(LocalError, match=r"sysctl -w fs\.inotify\.max_user_instances") as told:
-        preflight.check(watchers=500_000)
-    assert "500000" in str(told.value)
+def test_inotify_shortage_reports_the_sysctl_to_raise() -> None:
+    with pytest.raises(LocalError, match=r"sysctl -w fs\.inotify\.max_user_instances") as raised:
+        preflight.check_inotify(instances=500_000)
+    assert "500000" in str(raised.value)
 
 
-def test_asking_uses_nothing_up() -> None:
+def test_inotify_check_does_not_leak_instances() -> None:
     for _ in range(50):
-        preflight.check(watchers=3)
+        preflight.check_inotify(instances=3)
 
 
-class _Groups:
-    """Control groups of a host that lets them be made."""
+class _FakeCgroups:
+    """A fake CgroupTree on a host that allows creating cgroups."""
 
     def __init__(self) -> None:
-        self.there: set[str] = set()
+        self.machines: set[str] = set()
 
     def create(self, machine: str) -> None:
-        self.there.add(machine)
+        self.machines.add(machine)
 
     def remove(self, machine: str) -> None:
-        self.there.discard(machine)
+        self.machines.discard(machine)
 
     def prune(self) -> None:
-        assert not self.there
+        assert not self.machines
 
 
 @pytest.fixture
 def unshare(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The program that makes the namespaces; here one that does nothing."""
+    """Put a fake `unshare` that succeeds on PATH, and return its path."""
     (tmp_path / "bin").mkdir()
     program = tmp_path / "bin" / "unshare"
     program.write_text("#!/bin/sh\n")
@@ -53,25 +53,25 @@ def unshare(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return program
 
 
-def test_a_host_with_all_rights_is_let_pass_and_left_as_it_was(unshare: Path, tmp_path: Path) -> None:
-    groups = _Groups()
-    preflight.check_rights(groups, tmp_path)
-    assert groups.there == set()
+def test_privilege_check_passes_and_cleans_up(unshare: Path, tmp_path: Path) -> None:
+    groups = _FakeCgroups()
+    preflight.check_privileges(groups, tmp_path)
+    assert groups.machines == set()
     assert list(tmp_path.iterdir()) == [unshare.parent]
 
 
-def test_a_container_without_rights_is_told_before_anything_is_built(
+def test_unprivileged_container_is_rejected_with_a_fix(
     unshare: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Seen only after half an hour of building, as an image that couldn't be unpacked."""
+    """Without this check, the problem only shows after the tool build, as an image that cannot be unpacked."""
     unshare.write_text("#!/bin/sh\necho 'unshare failed: Operation not permitted' >&2\nexit 1\n")
     with pytest.raises(LocalError, match=r"(?s)Operation not permitted.*--privileged"):
-        preflight.check_rights(_Groups(), tmp_path)
+        preflight.check_privileges(_FakeCgroups(), tmp_path)
     monkeypatch.setattr(preflight, "_KERNEL_LOG", tmp_path / "none")
-    with pytest.raises(LocalError, match=r"kubelet needs .*--privileged"):
-        preflight.check_rights(_Groups(), tmp_path)
+    with pytest.raises(LocalError, match=r"(?s)kubelet needs.*--privileged"):
+        preflight.check_privileges(_FakeCgroups(), tmp_path)
 
 
-def test_a_control_group_that_is_refused_is_told_with_what_to_do() -> None:
-    assert "--privileged" in cgroups._and_what_to_do(OSError(errno.EROFS, "Read-only file system"))
-    assert "init/cgroup.procs" in cgroups._and_what_to_do(OSError(errno.EBUSY, "Device or resource busy"))
+def test_cgroup_error_fix_depends_on_errno() -> None:
+    assert "--privileged" in cgroups._fix_for(OSError(errno.EROFS, "Read-only file system"))
+    assert "init/cgroup.procs" in cgroups._fix_for(OSError(errno.EBUSY, "Device or resource busy"))

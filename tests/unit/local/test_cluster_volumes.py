@@ -1,4 +1,4 @@
-"""Which claims get a volume, what it is, and which volumes are removed."""
+"""Provisioning and deletion rules of the local-path volume provisioner."""
 
 from copy import deepcopy
 from typing import Any
@@ -29,7 +29,7 @@ CLAIM: dict[str, Any] = {
 }
 
 
-def test_a_claim_whose_node_is_chosen_wants_a_volume() -> None:
+def test_pending_pvc_with_a_selected_node_needs_a_volume() -> None:
     assert wants_volume(CLAIM, SETTINGS)
 
 
@@ -46,13 +46,13 @@ def test_a_claim_whose_node_is_chosen_wants_a_volume() -> None:
         ("metadata", {"deletionTimestamp": "now"}),
     ],
 )
-def test_other_claims_want_none_of_ours(part: str, change: dict[str, Any]) -> None:
+def test_ineligible_pvc_is_ignored(part: str, change: dict[str, Any]) -> None:
     claim = deepcopy(CLAIM)
     claim[part] |= change
     assert not wants_volume(claim, SETTINGS)
 
 
-def test_a_volume_is_a_folder_of_the_chosen_node() -> None:
+def test_volume_is_a_directory_on_the_selected_node() -> None:
     volume = volume_for(CLAIM, "Retain", SETTINGS)
     assert volume["metadata"]["name"] == "pvc-u1"
     spec = volume["spec"]
@@ -74,12 +74,12 @@ def test_a_volume_is_a_folder_of_the_chosen_node() -> None:
         ("Retain", "Released", False),
     ],
 )
-def test_a_volume_is_removed_when_released_and_not_retained(policy: str, phase: str, *, removed: bool) -> None:
+def test_volume_is_deleted_when_released_and_not_retained(policy: str, phase: str, *, removed: bool) -> None:
     volume = volume_for(CLAIM, policy, SETTINGS) | {"status": {"phase": phase}}
     assert is_to_be_removed(volume, SETTINGS) is removed
 
 
-def test_a_volume_of_another_provisioner_is_left_alone() -> None:
+def test_volume_of_another_provisioner_is_not_deleted() -> None:
     volume = volume_for(CLAIM, "Delete", SETTINGS) | {"status": {"phase": "Released"}}
     volume["metadata"]["annotations"] = {"pv.kubernetes.io/provisioned-by": "theirs"}
     assert not is_to_be_removed(volume, SETTINGS)

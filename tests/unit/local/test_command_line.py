@@ -1,4 +1,4 @@
-"""What the command line itself says."""
+"""Error handling of the `python -m local` command line, and the PATH that make gives it."""
 
 import errno
 import os
@@ -13,7 +13,7 @@ from local import __main__ as command_line
 CHECKOUT = Path(__file__).resolve().parents[3]
 
 
-def test_who_interrupts_a_command_is_told_how_it_goes_on(
+def test_interrupt_exits_with_130_and_explains_how_to_resume(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     def interrupted() -> None:
@@ -21,29 +21,31 @@ def test_who_interrupts_a_command_is_told_how_it_goes_on(
 
     monkeypatch.setattr(command_line, "current", interrupted)
     monkeypatch.setattr(sys, "argv", ["local", "status"])
-    with pytest.raises(SystemExit) as ended:
+    with pytest.raises(SystemExit) as raised:
         command_line.main()
-    assert ended.value.code == 130
-    assert "the same command again goes on from here" in capfd.readouterr().err
+    assert raised.value.code == 130
+    assert "run the same command again" in capfd.readouterr().err
 
 
-def test_a_full_disk_is_told_in_a_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_disk_is_reported_with_cause_and_fix(monkeypatch: pytest.MonkeyPatch) -> None:
     def full() -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(command_line, "current", full)
     monkeypatch.setattr(sys, "argv", ["local", "status"])
-    with pytest.raises(SystemExit, match=r"error: .*No space left on device; XDG_CACHE_HOME"):
+    with pytest.raises(SystemExit, match=r"error: .*\n  cause: .*No space left on device\n  fix: .*XDG_CACHE_HOME"):
         command_line.main()
 
 
 @pytest.mark.parametrize(
-    ("path", "given"),
+    ("path", "expected"),
     [("/usr/bin:/bin", "/usr/bin:/bin:/usr/local/sbin:/usr/sbin:/sbin"), ("/usr/sbin:/usr/bin", "/usr/sbin:/usr/bin")],
 )
-def test_make_finds_the_programs_of_root_also_after_a_plain_su(path: str, given: str) -> None:
-    """Debian's `su` leaves the user's PATH, and dpkg refuses to install anything with that."""
+def test_make_adds_the_sbin_directories_to_path(path: str, expected: str) -> None:
+    """Debian's plain `su` keeps the user's PATH, and dpkg refuses to run without the sbin directories."""
     clean = {name: value for name, value in os.environ.items() if not name.startswith("MAKE")}
-    command = ["make", "--silent", "--eval=told:;@echo $$PATH", "told"]
-    told = subprocess.run(command, cwd=CHECKOUT, env={**clean, "PATH": path}, stdout=subprocess.PIPE, check=True).stdout
-    assert told.decode().strip() == given
+    command = ["make", "--silent", "--eval=path:;@echo $$PATH", "path"]
+    output = subprocess.run(
+        command, cwd=CHECKOUT, env={**clean, "PATH": path}, stdout=subprocess.PIPE, check=True
+    ).stdout
+    assert output.decode().strip() == expected

@@ -1,4 +1,4 @@
-"""The exports for a shell, read as a shell reads them."""
+"""Environment variables that `python -m local env` exports."""
 
 import os
 import subprocess
@@ -24,11 +24,11 @@ def tools(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Tools:
 
 
 def _in_shell(text: str) -> dict[str, str]:
-    shown = subprocess.run(["bash", "-ceu", f"{text}\nenv -0"], capture_output=True, text=True, check=True).stdout
-    return dict(line.split("=", 1) for line in shown.split("\0") if line)
+    output = subprocess.run(["bash", "-ceu", f"{text}\nenv -0"], capture_output=True, text=True, check=True).stdout
+    return dict(line.split("=", 1) for line in output.split("\0") if line)
 
 
-def test_a_shell_reads_them(tools: Tools, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exports_can_be_evaluated_by_a_shell(tools: Tools, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PULUMI_CONFIG_PASSPHRASE_FILE", "another")
     variables = _in_shell(environment.as_shell(environment.exports(tools, "198.18.0.2")))
     state = tmp_path / "a state" / "valkey-local"
@@ -39,24 +39,24 @@ def test_a_shell_reads_them(tools: Tools, tmp_path: Path, monkeypatch: pytest.Mo
     assert (state / "pulumi").is_dir()
 
 
-def test_path_does_not_grow(tools: Tools, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repeated_export_does_not_grow_path(tools: Tools, monkeypatch: pytest.MonkeyPatch) -> None:
     first = environment.exports(tools, "198.18.0.2")
     monkeypatch.setenv("PATH", first["PATH"])
     assert environment.exports(tools, "198.18.0.2")["PATH"] == first["PATH"]
 
 
-def test_a_proxy_is_not_asked_for_the_cluster(tools: Tools, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_api_server_address_bypasses_the_proxy(tools: Tools, monkeypatch: pytest.MonkeyPatch) -> None:
     assert "NO_PROXY" not in environment.exports(tools, "198.18.0.2")
     monkeypatch.setenv("HTTPS_PROXY", "http://proxy:3128")
     monkeypatch.setenv("NO_PROXY", "localhost,.example")
     assert environment.exports(tools, "198.18.0.2")["NO_PROXY"] == "198.18.0.2,localhost,.example"
 
 
-def test_a_child_gets_this_processs_variables_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("OF_THIS_PROCESS", "1")
+def test_merged_environment_inherits_all_but_the_passphrase_file(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("INHERITED", "1")
     monkeypatch.setenv("PULUMI_CONFIG_PASSPHRASE_FILE", "another")
     merged = environment.merged({"KUBECONFIG": "/some/file"})
     assert merged["KUBECONFIG"] == "/some/file"
-    assert merged["OF_THIS_PROCESS"] == "1"
+    assert merged["INHERITED"] == "1"
     assert "PULUMI_CONFIG_PASSPHRASE_FILE" not in merged
     assert "PULUMI_CONFIG_PASSPHRASE_FILE" in os.environ

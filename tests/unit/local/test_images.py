@@ -1,4 +1,4 @@
-"""Container images: names that tell the truth, a layer of the same bytes each time, an archive that tools can read."""
+"""Image tags, reproducible layers and Docker archives."""
 
 import hashlib
 import json
@@ -20,11 +20,11 @@ def _recipe(name: str) -> recipes.Recipe:
     return next(recipe for recipe in recipes.ALL if recipe.name == name)
 
 
-def test_tags_follow_the_version_inside() -> None:
+def test_tags_follow_the_installed_version() -> None:
     assert _recipe("valkey-9.1").refs_of("9.1.3") == (
         "docker.io/valkey/valkey:9.1.3",
         "docker.io/valkey/valkey:9.1",
-        # What the product's default configuration pins finds an image also when Debian has gone on.
+        # The tag that the default configuration pins must resolve even if Debian ships a newer patch release.
         "docker.io/valkey/valkey:9.1.2",
     )
     assert _recipe("valkey-9.1").refs_of("9.1.2") == ("docker.io/valkey/valkey:9.1.2", "docker.io/valkey/valkey:9.1")
@@ -36,7 +36,7 @@ def test_tags_follow_the_version_inside() -> None:
     assert _recipe("redis-exporter").refs_of("1.86.0") == ("docker.io/oliver006/redis_exporter:v1.86.0",)
 
 
-def test_the_first_process_of_pods_is_the_image_that_nodes_are_told() -> None:
+def test_pause_recipe_matches_the_sandbox_image_reference() -> None:
     pause = _recipe("pause")
     assert pause.refs_of(pause.tag) == (PAUSE_REF,)
 
@@ -50,30 +50,30 @@ def test_the_first_process_of_pods_is_the_image_that_nodes_are_told() -> None:
         ("v1.86.0", "1.86.0"),
     ],
 )
-def test_versions_are_found_in_what_programs_say(text: str, version: str) -> None:
+def test_version_is_parsed_from_program_output(text: str, version: str) -> None:
     assert recipes.version_in(text) == version
 
 
-def test_a_text_without_a_version_is_an_error() -> None:
+def test_text_without_a_version_is_rejected() -> None:
     with pytest.raises(ValueError, match="no version"):
         recipes.version_in("3.13-slim")
 
 
-def test_the_archive_of_a_release_itself_is_the_mirror() -> None:
+def test_main_debian_archive_is_chosen_as_the_mirror() -> None:
     targets = (
         "http://mirror.example/debian-security/ bookworm-security\n"
         "http://mirror.example/debian/ bookworm-updates\n"
         "http://mirror.example/debian/ bookworm\n"
     )
     assert rootfs.main_archive(targets) == "http://mirror.example/debian/"
-    # apt tells its sources in the order of their files, and adoptium.list comes before debian.sources.
+    # apt lists sources in file name order, so a third-party source such as adoptium.list can precede debian.sources.
     others = "https://packages.example/java bookworm Some One\nhttp://mirror.example/debian/ bookworm Debian\n"
     assert rootfs.main_archive(others) == "http://mirror.example/debian/"
     with pytest.raises(BuildError, match="knows no archive"):
         rootfs.main_archive("http://mirror.example/debian-security/ bookworm-security\n")
 
 
-def test_the_mirror_is_found_without_the_lists_of_packages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mirror_is_found_without_apt_package_lists(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     apt = tmp_path / "apt-get"
     apt.write_text('#!/bin/sh\n[ "$2" != --no-release-info ] || echo "http://mirror.example/debian/ bookworm"\n')
     apt.chmod(0o755)
@@ -98,7 +98,7 @@ def test_the_mirror_is_found_without_the_lists_of_packages(tmp_path: Path, monke
         ("etc/passwd", True),
     ],
 )
-def test_what_belongs_into_a_layer(path: str, kept: bool) -> None:  # noqa: FBT001
+def test_layer_path_filter(path: str, kept: bool) -> None:  # noqa: FBT001
     assert layer.wanted(path) is kept
 
 
@@ -116,7 +116,7 @@ def root(tmp_path: Path) -> Path:
     return root
 
 
-def test_a_layer_is_the_same_for_the_same_content(root: Path, tmp_path: Path) -> None:
+def test_layer_is_reproducible(root: Path, tmp_path: Path) -> None:
     first = layer.write(root, tmp_path / "first.tar")
     os.utime(root / "usr" / "bin" / "tool", (1, 1))
     second = layer.write(root, tmp_path / "second.tar")
@@ -125,7 +125,7 @@ def test_a_layer_is_the_same_for_the_same_content(root: Path, tmp_path: Path) ->
     assert content == (tmp_path / "second.tar").read_bytes()
 
 
-def test_a_layer_has_links_as_links_and_no_program_that_gains_rights(root: Path, tmp_path: Path) -> None:
+def test_layer_preserves_links_and_strips_setuid(root: Path, tmp_path: Path) -> None:
     layer.write(root, tmp_path / "layer.tar")
     with tarfile.open(tmp_path / "layer.tar") as tar:
         members = {member.name: member for member in tar}
@@ -139,13 +139,15 @@ def test_a_layer_has_links_as_links_and_no_program_that_gains_rights(root: Path,
     assert {member.mtime for member in members.values()} == {layer.epoch()}
 
 
-def test_source_date_epoch_is_honoured(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_source_date_epoch_is_honored(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SOURCE_DATE_EPOCH", "1234567890")
     assert layer.epoch() == 1234567890
     assert archive.image_config(Config(), "00")["created"] == "2009-02-13T23:31:30Z"
 
 
-def test_files_beside_the_packages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_extra_files_get_their_mode_and_owner_regardless_of_umask(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     owners: dict[str, int] = {}
     monkeypatch.setattr(os, "chown", lambda path, user, _: owners.update({path.name: user}))
     before = os.umask(0o077)
@@ -166,7 +168,7 @@ def test_files_beside_the_packages(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert owners == {"data": 999, "start": 0}
 
 
-def test_an_image_runs_as_its_recipe_says() -> None:
+def test_image_config_matches_the_recipe() -> None:
     config = archive.image_config(_recipe("valkey-9.1").config, "ab")
     assert config["config"] == {
         "Env": ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"],
@@ -181,7 +183,7 @@ def test_an_image_runs_as_its_recipe_says() -> None:
     assert "User" in archive.image_config(_recipe("pause").config, "ab")["config"]
 
 
-def test_an_archive_carries_its_names_and_what_they_refer_to(root: Path, tmp_path: Path) -> None:
+def test_archive_contains_its_tags_config_and_layer(root: Path, tmp_path: Path) -> None:
     digest = layer.write(root, tmp_path / "layer.tar")
     names = ("docker.io/valkey/valkey:9.1.2", "docker.io/valkey/valkey:9.1")
     written = tmp_path / "image.tar"
@@ -196,32 +198,30 @@ def test_an_archive_carries_its_names_and_what_they_refer_to(root: Path, tmp_pat
     assert hashlib.sha256(contents[image["Layers"][0]]).hexdigest() == digest
 
 
-def test_what_is_no_archive_is_refused(tmp_path: Path) -> None:
+def test_tar_without_a_manifest_is_rejected(tmp_path: Path) -> None:
     with tarfile.open(tmp_path / "empty.tar", "w"):
         pass
     with pytest.raises(ValueError, match="no docker archive"):
         archive.refs(tmp_path / "empty.tar")
 
 
-def test_each_image_has_a_place_of_its_own_that_follows_its_recipe() -> None:
-    places = {build.entry_of(recipe) for recipe in recipes.ALL}
-    assert len(places) == len(recipes.ALL)
-    assert all(place.suffix == ".tar" for place in places)
+def test_each_recipe_has_a_distinct_cache_entry() -> None:
+    entries = {build.entry_of(recipe) for recipe in recipes.ALL}
+    assert len(entries) == len(recipes.ALL)
+    assert all(entry.suffix == ".tar" for entry in entries)
 
 
-def test_where_nobody_answers_there_is_no_registry() -> None:
-    assert registry.answers("localhost:1") is False
-    assert registry.host_of("registry.k8s.io/pause:3.10") == "registry.k8s.io"
+def test_closed_port_is_not_a_reachable_registry() -> None:
+    assert registry.is_reachable("localhost:1") is False
+    assert registry.registry_host("registry.k8s.io/pause:3.10") == "registry.k8s.io"
 
 
-def test_after_a_failure_or_an_interruption_no_other_image_is_begun(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    begun: list[str] = []
+def test_failed_build_cancels_pending_builds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    started: list[str] = []
 
     def make(recipe: recipes.Recipe, *_: object) -> None:
-        begun.append(recipe.name)
-        if len(begun) == 1:
+        started.append(recipe.name)
+        if len(started) == 1:
             raise BuildError("no network")
         time.sleep(0.2)
 
@@ -230,4 +230,4 @@ def test_after_a_failure_or_an_interruption_no_other_image_is_begun(
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     with pytest.raises(BuildError, match="no network"):
         images.ensure(Progress())
-    assert len(begun) < len(recipes.ALL)
+    assert len(started) < len(recipes.ALL)

@@ -1,4 +1,4 @@
-"""What comes from the distribution is known by its programs."""
+"""Detection of missing Debian packages."""
 
 from pathlib import Path
 
@@ -12,7 +12,7 @@ from local.progress import Progress
 
 @pytest.fixture
 def programs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The only folder where programs are looked for."""
+    """Return an empty directory that replaces the whole program search path."""
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(packages, "SYSTEM_PATH", str(tmp_path))
     return tmp_path
@@ -23,7 +23,7 @@ def _install(folder: Path, *names: str) -> None:
         (folder / name).touch(mode=0o755)
 
 
-def test_a_package_is_missing_as_long_as_one_of_its_programs_is(programs: Path) -> None:
+def test_package_is_missing_if_any_of_its_programs_is(programs: Path) -> None:
     socat = Requirement("socat", ("socat",))
     tables = Requirement("iptables", ("iptables", "iptables-save"))
     assert packages.missing((socat, tables)) == [socat, tables]
@@ -33,7 +33,7 @@ def test_a_package_is_missing_as_long_as_one_of_its_programs_is(programs: Path) 
     assert packages.missing((socat, tables)) == []
 
 
-def test_plugins_for_networks_are_found_where_they_are(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cni_directory_must_contain_all_plugins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     other = tmp_path / "other"
     other.mkdir()
     monkeypatch.setattr(packages, "_CNI_FOLDERS", (tmp_path / "none", other))
@@ -43,10 +43,12 @@ def test_plugins_for_networks_are_found_where_they_are(tmp_path: Path, monkeypat
     assert packages.cni_folder() == other
 
 
-def test_whoever_may_not_install_is_told_what_to_do(programs: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_error_explains_manual_installation_without_apt_or_root(
+    programs: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(packages, "REQUIREMENTS", (Requirement("socat", ("socat",)),))
     monkeypatch.setattr(packages, "missing", lambda: [Requirement("socat", ("socat",))])
-    with pytest.raises(PackagesMissingError, match="under Debian's names for them: socat"):
+    with pytest.raises(PackagesMissingError, match="these Debian packages: socat"):
         packages.ensure(Progress())
     _install(programs, "apt-get")
     monkeypatch.setattr(packages.os, "geteuid", lambda: 1000)

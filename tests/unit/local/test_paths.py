@@ -1,4 +1,4 @@
-"""Where the local platform keeps things: the XDG base directories, which a user may move."""
+"""Resolution of the cache and state directories from the XDG variables."""
 
 from pathlib import Path
 
@@ -7,7 +7,7 @@ import pytest
 from local import paths
 
 
-def test_variables_move_cache_and_state(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_xdg_variables_set_the_cache_and_state_directories(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", "/somewhere/cache")
     monkeypatch.setenv("XDG_STATE_HOME", "/somewhere/state")
     assert paths.cache_dir() == Path("/somewhere/cache/valkey-local")
@@ -16,9 +16,9 @@ def test_variables_move_cache_and_state(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 @pytest.mark.parametrize("value", ["", "relative/path"])
-def test_without_a_usable_variable_the_home_folder_serves(monkeypatch: pytest.MonkeyPatch, value: str) -> None:
-    monkeypatch.setenv("HOME", "/home/somebody")
+def test_empty_or_relative_variable_falls_back_to_home(monkeypatch: pytest.MonkeyPatch, value: str) -> None:
+    monkeypatch.setenv("HOME", "/home/user")
     monkeypatch.setenv("XDG_CACHE_HOME", value)
     monkeypatch.delenv("XDG_STATE_HOME", raising=False)
-    assert paths.cache_dir() == Path("/home/somebody/.cache/valkey-local")
-    assert paths.state_dir() == Path("/home/somebody/.local/state/valkey-local")
+    assert paths.cache_dir() == Path("/home/user/.cache/valkey-local")
+    assert paths.state_dir() == Path("/home/user/.local/state/valkey-local")

@@ -1,4 +1,4 @@
-"""Progress lines: what, when, and a sign of life."""
+"""Progress output: start, heartbeat and end of a step."""
 
 import io
 import re
@@ -10,25 +10,25 @@ from local import progress
 from local.progress import Progress
 
 
-def test_a_step_tells_its_beginning_and_its_end() -> None:
+def test_step_logs_its_start_and_end() -> None:
     stream = io.StringIO()
-    told = Progress(stream)
-    with told.step("Building etcd"):
-        told.say("in between")
+    reporter = Progress(stream)
+    with reporter.step("Building etcd"):
+        reporter.log("in between")
     lines = stream.getvalue().splitlines()
     assert re.fullmatch(r" +0\.\d s  Building etcd …", lines[0])
     assert lines[1].endswith("  in between")
     assert re.fullmatch(r" +0\.\d s  Building etcd: done in 0\.\d s", lines[2])
 
 
-def test_a_step_that_fails_says_so_and_fails() -> None:
+def test_failed_step_is_logged_and_reraises() -> None:
     stream = io.StringIO()
     with pytest.raises(RuntimeError, match="no"), Progress(stream).step("Building etcd"):
         raise RuntimeError("no")
     assert "Building etcd: failed after 0." in stream.getvalue()
 
 
-def test_a_long_step_gives_signs_of_life(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_step_logs_heartbeats(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(progress, "HEARTBEAT_S", 0.05)
     stream = io.StringIO()
     deadline = time.monotonic() + 10

@@ -1,9 +1,9 @@
-"""What `make up` says in the end, from a stack's outputs."""
+"""Connection instructions that `make up` prints from the stack outputs."""
 
 from local import stack
 
 
-def test_it_leads_to_each_instance_whatever_its_architecture() -> None:
+def test_instructions_cover_every_topology_and_skip_the_cli_without_a_primary() -> None:
     common = {"namespace": "valkey", "secretKey": "password"}
     outputs = {
         "sessions": {
@@ -20,8 +20,8 @@ def test_it_leads_to_each_instance_whatever_its_architecture() -> None:
         },
         "paused": {**common, "secretName": "paused-auth", "endpoints": {"uri": "valkey://paused"}, "primary": ""},
     }
-    said = stack.connections(outputs)
+    text = stack.format_connections(outputs)
     for pod in ("sessions-s0-1", "cache-s0-1"):
-        assert f"kubectl -n valkey exec -it {pod} -c server -- sh /etc/valkey/cli.sh" in said
-    assert said.count("A prompt on it") == 2
-    assert "valkey://cache-rw.valkey.svc:6379" in said
+        assert f"kubectl -n valkey exec -it {pod} -c server -- sh /etc/valkey/cli.sh" in text
+    assert text.count("valkey-cli session") == 2
+    assert "valkey://cache-rw.valkey.svc:6379" in text

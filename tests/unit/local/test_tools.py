@@ -1,4 +1,4 @@
-"""Which tools are taken from the machine, which are built, and how they come together in one folder."""
+"""Selection between host tools and built tools, and the bin directory that links the built ones."""
 
 from pathlib import Path
 
@@ -11,45 +11,45 @@ from local.toolchain import build, recipes
 
 @pytest.fixture
 def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A machine with nothing but a system on PATH, and a folder there for more."""
+    """Simulate a host without tools, and return an empty directory on its PATH."""
     folder = tmp_path / "machine"
     folder.mkdir()
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     for variable in ("PULUMI_HOME", "XDG_STATE_HOME"):
         monkeypatch.delenv(variable, raising=False)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
-    # The system's own folders may hold a kubectl: only the shell's is left.
+    # The system directories may contain kubectl, so expose only sh.
     (tmp_path / "system").mkdir()
     (tmp_path / "system" / "sh").symlink_to("/bin/sh")
     monkeypatch.setenv("PATH", f"{folder}:{tmp_path / 'system'}")
     return folder
 
 
-def program(folder: Path, name: str, says: str = "") -> Path:
+def program(folder: Path, name: str, output: str = "") -> Path:
     folder.mkdir(parents=True, exist_ok=True)
-    (folder / name).write_text(f"#!/bin/sh\necho '{says}'\n")
+    (folder / name).write_text(f"#!/bin/sh\necho '{output}'\n")
     (folder / name).chmod(0o755)
     return folder / name
 
 
 def needed() -> set[str]:
-    return {recipe.name for recipe in tools._needed(tools._found())}
+    return {recipe.name for recipe in tools._required_recipes(tools._find_host_tools())}
 
 
 def built(recipe: recipes.Recipe) -> None:
-    """As if this had been built before."""
+    """Create a fake cache entry for the recipe."""
     for name in recipe.programs:
-        program(build.entry_of(recipe), name, says=f"built {name}")
+        program(build.entry_of(recipe), name, output=f"built {name}")
 
 
-def test_on_an_empty_machine_all_is_built_and_the_longest_build_comes_first(machine: Path) -> None:
+def test_empty_host_builds_all_tools_longest_first(machine: Path) -> None:
     del machine
-    order = tools._needed(tools._found())
+    order = tools._required_recipes(tools._find_host_tools())
     assert {recipe.name for recipe in order} == {recipe.name for recipe in recipes.TOOLS_TO_RUN}
     assert order[0] is recipes.PROVIDER
 
 
-def test_the_official_pulumi_brings_its_language_host(machine: Path) -> None:
+def test_pulumi_and_language_host_on_path_are_not_built(machine: Path) -> None:
     program(machine, "pulumi", "v3.270.0")
     assert "pulumi" not in needed()
     assert "pulumi-language-python" in needed()
@@ -57,32 +57,32 @@ def test_the_official_pulumi_brings_its_language_host(machine: Path) -> None:
     assert "pulumi-language-python" not in needed()
 
 
-def test_a_language_host_beside_a_linked_pulumi_counts(machine: Path, tmp_path: Path) -> None:
+def test_language_host_next_to_a_symlinked_pulumi_is_found(machine: Path, tmp_path: Path) -> None:
     (machine / "pulumi").symlink_to(program(tmp_path / "opt", "pulumi", "v3.270.0"))
     program(tmp_path / "opt", "pulumi-language-python")
     assert {"pulumi", "pulumi-language-python"}.isdisjoint(needed())
 
 
-def test_the_official_language_host_is_taken_even_with_a_pulumi_that_is_too_old(machine: Path) -> None:
+def test_language_host_is_used_even_if_pulumi_is_too_old(machine: Path) -> None:
     program(machine, "pulumi", "v3.1.0")
     program(machine, "pulumi-language-python")
     assert "pulumi" in needed()
     assert "pulumi-language-python" not in needed()
 
 
-def test_a_kubectl_is_taken_but_saves_no_build_of_the_others(machine: Path) -> None:
-    own = program(machine, "kubectl", "Client Version: v1.34.1")
-    assert tools._found()["kubectl"] == own
+def test_host_kubectl_is_used_but_kubernetes_is_still_built(machine: Path) -> None:
+    host_kubectl = program(machine, "kubectl", "Client Version: v1.34.1")
+    assert tools._find_host_tools()["kubectl"] == host_kubectl
     assert "kubernetes" in needed()
 
 
-def test_everything_comes_together(machine: Path) -> None:
-    own = program(machine, "kubectl", "Client Version: v1.34.1")
+def test_ensure_combines_host_tools_and_built_tools(machine: Path) -> None:
+    host_kubectl = program(machine, "kubectl", "Client Version: v1.34.1")
     for recipe in recipes.TOOLS_TO_RUN:
         built(recipe)
     found = tools.ensure(Progress())
     assert found == tools.ensure(Progress())
-    assert found.kubectl == own
+    assert found.kubectl == host_kubectl
     assert found.pulumi == found.bin / "pulumi"
     assert found.kubelet.read_text() == "#!/bin/sh\necho 'built kubelet'\n"
     assert found.provider == build.entry_of(recipes.PROVIDER) / "pulumi-resource-kubernetes"
@@ -91,7 +91,7 @@ def test_everything_comes_together(machine: Path) -> None:
     assert {"pulumi-language-python", "pulumi-language-python-exec", "pulumi-resource-pulumi-python"} <= names
 
 
-def test_a_command_that_can_do_without_builds_nothing(machine: Path) -> None:
+def test_present_returns_none_until_all_tools_are_built(machine: Path) -> None:
     del machine
     assert tools.present() is None
     for recipe in recipes.TOOLS_TO_RUN:
@@ -99,10 +99,10 @@ def test_a_command_that_can_do_without_builds_nothing(machine: Path) -> None:
     assert tools.present() == tools.ensure(Progress())
 
 
-def test_stacks_made_by_hand_are_found_without_a_pulumi(tmp_path: Path) -> None:
-    assert stack.others("local", tmp_path) == []
+def test_other_stacks_are_listed_without_pulumi(tmp_path: Path) -> None:
+    assert stack.other_stacks("local", tmp_path) == []
     stacks = tmp_path / ".pulumi" / "stacks" / "valkey"
     stacks.mkdir(parents=True)
     for name in ("local.json", "local.json.bak", "mine.json", "mine.json.bak", "mine.json.attrs"):
         (stacks / name).write_text("{}")
-    assert stack.others("local", tmp_path) == ["mine"]
+    assert stack.other_stacks("local", tmp_path) == ["mine"]

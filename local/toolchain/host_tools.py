@@ -1,0 +1,123 @@
+"""Discovery of tools that are already on the host's PATH in a supported version."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+
+from ..paths import cache_dir
+from .recipes import KUBERNETES_VERSION
+
+Version = tuple[int, ...]
+_PROBE_TIMEOUT_S = 20
+_KUBE_MINOR = int(KUBERNETES_VERSION.split(".")[1])
+
+
+@dataclass(frozen=True)
+class ToolRequirement:
+    """A program, the arguments that print its version, and the supported range `minimum <= version < below`."""
+
+    program: str
+    arguments: tuple[str, ...]
+    minimum: Version
+    below: Version
+
+    def accepts(self, version: Version | None) -> bool:
+        return version is not None and self.minimum <= version < self.below
+
+
+def _kubernetes_component(program: str) -> ToolRequirement:
+    # A kubelet must not be newer than the API server, so require the same minor version for all components.
+    return ToolRequirement(program, ("--version",), (1, _KUBE_MINOR), (1, _KUBE_MINOR + 1))
+
+
+PULUMI = ToolRequirement("pulumi", ("version",), (3, 260), (4,))
+LANGUAGE_HOST = "pulumi-language-python"
+# kubectl supports API servers one minor version older and newer than itself.
+KUBECTL = ToolRequirement("kubectl", ("version", "--client"), (1, _KUBE_MINOR - 1), (1, _KUBE_MINOR + 2))
+KUBERNETES = tuple(
+    _kubernetes_component(f"kube{name}")
+    for name in ("-apiserver", "-controller-manager", "-scheduler", "let", "-proxy")
+)
+ETCD = ToolRequirement("etcd", ("--version",), (3, 6), (3, 7))
+COREDNS = ToolRequirement("coredns", ("-version",), (1, 11), (2,))
+KUBE_ROUTER = ToolRequirement("kube-router", ("--version",), (2, 1), (3,))
+
+
+def find(requirement: ToolRequirement) -> Path | None:
+    """Return the program on PATH if its version is supported, otherwise None. Ignores the tool cache."""
+    path = program_on_path(requirement.program)
+    return path if path is not None and requirement.accepts(_version(path, requirement)) else None
+
+
+def find_all(requirements: Iterable[ToolRequirement]) -> dict[str, Path] | None:
+    """Return the paths of all programs by name, or None if any is missing or unsupported."""
+    found: dict[str, Path] = {}
+    for requirement in requirements:
+        path = find(requirement)
+        if path is None:
+            return None
+        found[requirement.program] = path
+    return found
+
+
+def program_on_path(name: str) -> Path | None:
+    """Search PATH like `shutil.which`, skipping directories inside the tool cache."""
+    cache = str(cache_dir())
+    folders = [folder for folder in os.environ.get("PATH", "").split(os.pathsep) if not folder.startswith(cache)]
+    found = shutil.which(name, path=os.pathsep.join(folders))
+    return Path(found).absolute() if found else None
+
+
+def version_in(text: str) -> Version | None:
+    """Parse the first dotted version in text such as "v3.276.0", "CoreDNS-1.14.7" or "etcd Version: 3.6.16"."""
+    found = re.search(r"(?<![\w.])(?:[A-Za-z]+-)?v?(\d+(?:\.\d+)+)", text)
+    return tuple(int(number) for number in found.group(1).split(".")) if found else None
+
+
+def _version(path: Path, requirement: ToolRequirement) -> Version | None:
+    """Return the program's version. Cached by path, size and mtime, since some programs take a second to print it."""
+    status = path.stat()
+    key = f"{path} {status.st_size} {status.st_mtime_ns} {' '.join(requirement.arguments)}"
+    cache_file = cache_dir() / "versions.json"
+    outputs = _read_cache(cache_file)
+    if key not in outputs:
+        output = _run_version_command(path, requirement)
+        if not output:
+            return None
+        outputs[key] = output
+        cache_file.parent.mkdir(parents=True, exist_ok=True)
+        temp_file = cache_file.with_suffix(f".{os.getpid()}")
+        temp_file.write_text(json.dumps(outputs, indent=1))
+        temp_file.rename(cache_file)
+    return version_in(outputs[key])
+
+
+def _run_version_command(path: Path, requirement: ToolRequirement) -> str:
+    try:
+        result = subprocess.run(
+            [path, *requirement.arguments],
+            check=False,
+            cwd="/",
+            env={**os.environ, "PULUMI_SKIP_UPDATE_CHECK": "true"},
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            timeout=_PROBE_TIMEOUT_S,
+        )
+    except (OSError, subprocess.TimeoutExpired):
+        return ""
+    return result.stdout if result.returncode == 0 else ""
+
+
+def _read_cache(cache_file: Path) -> dict[str, str]:
+    try:
+        content = json.loads(cache_file.read_text())
+    except (OSError, ValueError):
+        return {}
+    return content if isinstance(content, dict) else {}
