@@ -121,9 +121,9 @@ disabled_plugins = [
 address = {_toml(CONTAINERD_SOCKET)}
 [plugins."io.containerd.grpc.v1.cri"]
 sandbox_image = {_toml(sandbox_image)}
-# Where root lacks CAP_SYS_RESOURCE, in many sandboxes, no sandbox starts without this.
+# Without this, no Pod sandbox starts if root lacks CAP_SYS_RESOURCE, as in many containers.
 restrict_oom_score_adj = true
-# A profile would be loaded into the host's kernel.
+# AppArmor would load a profile into the host's kernel.
 disable_apparmor = true
 tolerate_missing_hugetlb_controller = true
 disable_hugetlb_controller = true

@@ -1,9 +1,10 @@
-"""Dynamic volumes: a folder on the node that the scheduler chose, for each claim of the class `local-path`.
+"""A dynamic provisioner that backs each `local-path` PVC with a directory on the node that the scheduler selected.
 
-Runs as a service of the control plane, by the standard library alone: `volumes.py SETTINGS`, a JSON file of Settings.
+It runs in the control plane as `volumes.py SETTINGS`, where SETTINGS is a JSON file with the fields of `Settings`. It
+uses only the standard library.
 
-The nodes' folders lie on one disk, so that a volume is made and removed at once, without a Pod for it, and also
-while its node is down. A folder is removed when its PersistentVolume is released and its reclaim policy says Delete.
+All node directories are on the host's disk, so the provisioner needs no helper Pod and works while a node is down. It
+deletes a directory when the PersistentVolume is released and has the reclaim policy Delete.
 """
 
 import http.client
@@ -35,21 +36,21 @@ class Settings:
     provisioner: str
     storage_class: str
     node_folder: str
-    """Where the volumes are, as the nodes see it."""
+    """The volume directory as seen inside a node."""
     host_folders: dict[str, str]
-    """Where each node's volumes are, as this process sees it."""
+    """Each node's volume directory as seen by this process, by node name."""
 
 
 class ConflictError(Exception):
-    """The object exists already."""
+    """The object already exists (HTTP 409)."""
 
 
 class GoneError(Exception):
-    """The object, or the point from which to watch, exists no more."""
+    """The object does not exist, or the resource version of a watch has expired (HTTP 404 or 410)."""
 
 
 class Client:
-    """JSON over HTTPS with the provisioner's own certificate."""
+    """A minimal Kubernetes API client that authenticates with the provisioner's certificate."""
 
     def __init__(self, settings: Settings) -> None:
         self._host = urlsplit(settings.server)
@@ -92,8 +93,8 @@ class Client:
         return response
 
 
-def wants_volume(claim: dict[str, Any], settings: Settings) -> bool:
-    """Whether a claim of our class has its node chosen and no volume yet."""
+def needs_volume(claim: dict[str, Any], settings: Settings) -> bool:
+    """Return whether a PVC is pending, supported by this provisioner, and has a selected node but no volume."""
     return (
         claim["spec"].get("storageClassName") == settings.storage_class
         and not claim["spec"].get("volumeName")
@@ -106,7 +107,7 @@ def wants_volume(claim: dict[str, Any], settings: Settings) -> bool:
 
 
 def volume_for(claim: dict[str, Any], reclaim_policy: str, settings: Settings) -> dict[str, Any]:
-    """The PersistentVolume that a claim gets: a folder of the chosen node, under the claim's own name."""
+    """Return the PersistentVolume for a PVC: a directory on the selected node, named after the PVC's UID."""
     metadata, spec = claim["metadata"], claim["spec"]
     node = metadata["annotations"][SELECTED_NODE]
     name = f"pvc-{metadata['uid']}"
@@ -125,7 +126,7 @@ def volume_for(claim: dict[str, Any], reclaim_policy: str, settings: Settings) -
                 "namespace": metadata["namespace"],
                 "uid": metadata["uid"],
             },
-            # Of type local, unlike hostPath, the kubelet gives it to the Pod's group (fsGroup).
+            # The kubelet applies fsGroup to `local` volumes, but not to hostPath volumes.
             "local": {"path": f"{settings.node_folder}/{name}"},
             "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_this_node]}]}},
             "persistentVolumeReclaimPolicy": reclaim_policy,
@@ -135,7 +136,7 @@ def volume_for(claim: dict[str, Any], reclaim_policy: str, settings: Settings) -
     }
 
 
-def is_to_be_removed(volume: dict[str, Any], settings: Settings) -> bool:
+def should_delete(volume: dict[str, Any], settings: Settings) -> bool:
     return (
         volume["metadata"].get("annotations", {}).get(PROVISIONED_BY) == settings.provisioner
         and volume["spec"].get("persistentVolumeReclaimPolicy") == "Delete"
@@ -154,7 +155,7 @@ def provision(client: Client, claim: dict[str, Any], settings: Settings) -> None
         client.call("POST", "/api/v1/persistentvolumes", volume)
     except ConflictError:
         return
-    print(f"made {name} for {claim['metadata']['namespace']}/{claim['metadata']['name']}", flush=True)
+    print(f"created {name} for {claim['metadata']['namespace']}/{claim['metadata']['name']}", flush=True)
 
 
 def remove(client: Client, volume: dict[str, Any], settings: Settings) -> None:
@@ -168,8 +169,8 @@ def remove(client: Client, volume: dict[str, Any], settings: Settings) -> None:
     print(f"removed {name}", flush=True)
 
 
-def follow(client: Client, path: str, handle: Callable[[dict[str, Any]], None]) -> None:
-    """Handle every object that is there and every one that changes, for ever; start over after any failure."""
+def list_and_watch(client: Client, path: str, handle: Callable[[dict[str, Any]], None]) -> None:
+    """List and watch a collection forever, calling `handle` for each object. Lists again after any failure."""
     while True:
         try:
             listed = client.call("GET", path)
@@ -182,7 +183,7 @@ def follow(client: Client, path: str, handle: Callable[[dict[str, Any]], None]) 
                     handle(event["object"])
         except GoneError:
             continue
-        except Exception as error:  # noqa: BLE001  # whatever it was, the next turn lists everything anew
+        except Exception as error:  # noqa: BLE001  # The next iteration lists all objects again.
             print(f"{path}: {error!r}", flush=True)
             time.sleep(_RETRY_S)
 
@@ -192,16 +193,18 @@ def main() -> None:
     client = Client(settings)
 
     def on_claim(claim: dict[str, Any]) -> None:
-        if wants_volume(claim, settings):
+        if needs_volume(claim, settings):
             provision(client, claim, settings)
 
     def on_volume(volume: dict[str, Any]) -> None:
-        if is_to_be_removed(volume, settings):
+        if should_delete(volume, settings):
             remove(client, volume, settings)
 
-    volumes = threading.Thread(target=follow, args=(client, "/api/v1/persistentvolumes", on_volume), daemon=True)
+    volumes = threading.Thread(
+        target=list_and_watch, args=(client, "/api/v1/persistentvolumes", on_volume), daemon=True
+    )
     volumes.start()
-    follow(client, "/api/v1/persistentvolumeclaims", on_claim)
+    list_and_watch(client, "/api/v1/persistentvolumeclaims", on_claim)
 
 
 if __name__ == "__main__":

@@ -1,14 +1,14 @@
-"""Process 1 of a machine: makes the machine's namespaces, furnishes them, then keeps the machine's services running.
+"""The init process (PID 1) of a machine: sets up its namespaces, then supervises its services.
 
-Run as a script (`python -I -S init/__main__.py FOLDER`), by the standard library alone, since it stays for as long as
-the machine lives. It reads two files in FOLDER:
+Run as `python -I -S init/__main__.py FOLDER`. It uses only the standard library, because it runs for the lifetime of
+the machine. It reads two files in FOLDER:
 
-    machine.json    what the machine is: its cgroups, mounts, kernel settings; read once (furnish.py)
-    services.json   what runs in it; read again at each SIGHUP (supervise.py)
+    machine.json    cgroups, mounts and sysctls; read once (namespaces.py)
+    services.json   the services to run; reloaded on SIGHUP (supervise.py)
 
-and writes `pid` (the host's process id, start time and boot, by which nobody takes another process for it),
-`status.json` and `log/`. The script returns when the machine is ready for its services, or says why it isn't and ends
-with 1.
+It writes `status.json`, `log/` and `pid`. The `pid` file holds the host PID, start time and boot ID, which together
+guard against PID reuse. The script exits with 0 once the init process is ready to start services. Otherwise it prints
+the cause and exits with 1.
 """
 
 import json
@@ -19,7 +19,7 @@ from typing import Any, NoReturn
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
 
-from local.cluster.init import furnish, supervise  # found by the line above alone
+from local.cluster.init import namespaces, supervise  # Needs the sys.path entry above.
 
 _GO = b"!"
 _READY = b"ready"
@@ -30,49 +30,51 @@ def main(folder: Path) -> None:
     for procs in machine["cgroup_procs"]:
         Path(procs).write_text("0")
     os.setsid()
-    furnish.leave_host_namespaces()
-    told_r, told_w = os.pipe()  # The child says how it went.
-    go_r, go_w = os.pipe()  # The parent has written down whom to end; if it is killed before, the child ends by itself.
+    namespaces.unshare()
+    status_r, status_w = os.pipe()  # The child reports readiness or an error.
+    go_r, go_w = os.pipe()  # The child waits until its PID is recorded, and exits if the parent dies first.
     child = os.fork()
     if child == 0:
-        os.close(told_r)
+        os.close(status_r)
         os.close(go_w)
-        _be_process_one(folder, machine, go_r, told_w)
-    os.close(told_w)
+        _run_init(folder, machine, go_r, status_w)
+    os.close(status_w)
     os.close(go_r)
-    supervise.write(folder / "pid", json.dumps({"pid": child, "started": _started(child), "boot": _boot_id()}))
+    supervise.write_atomic(
+        folder / "pid", json.dumps({"pid": child, "started": _start_time(child), "boot": _boot_id()})
+    )
     os.write(go_w, _GO)
-    with os.fdopen(told_r, "rb") as told:
-        said = told.read()
-    if said != _READY:
-        sys.exit(said.decode(errors="replace") or "process 1 of the machine ended at once")
+    with os.fdopen(status_r, "rb") as status_pipe:
+        status = status_pipe.read()
+    if status != _READY:
+        sys.exit(status.decode(errors="replace") or "the init process exited during startup")
 
 
-def _be_process_one(folder: Path, machine: dict[str, Any], go_r: int, told_w: int) -> NoReturn:
+def _run_init(folder: Path, machine: dict[str, Any], go_r: int, status_w: int) -> NoReturn:
     try:
         if os.read(go_r, 1) != _GO:
             os._exit(1)
         log = os.open(folder / "log" / "machine.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
         null = os.open(os.devnull, os.O_RDONLY)
-        supervise.hold_signals()
-        furnish.furnish(machine)
+        supervise.block_signals()
+        namespaces.configure(machine)
         for source, target in ((null, 0), (log, 1), (log, 2)):
             os.dup2(source, target)
         supervisor = supervise.Supervisor(folder)
-        os.write(told_w, _READY)
-        os.close(told_w)
-    except BaseException as error:  # noqa: BLE001  # Whatever it is, the one who waits must hear it.
-        os.write(told_w, f"{error}".encode())
+        os.write(status_w, _READY)
+        os.close(status_w)
+    except BaseException as error:  # noqa: BLE001  # Report every failure to the waiting parent.
+        os.write(status_w, f"{error}".encode())
         os._exit(1)
     try:
         supervisor.run()
-    except BaseException as error:  # noqa: BLE001  # The log is the only place left to tell it.
-        print(f"process 1 ends: {error!r}", flush=True)
+    except BaseException as error:  # noqa: BLE001  # The parent has exited, so only the log is left.
+        print(f"init process failed: {error!r}", flush=True)
     os._exit(0)
 
 
-def _started(pid: int) -> int:
-    """When a process began, in clock ticks after boot: with its id, this names one process for ever."""
+def _start_time(pid: int) -> int:
+    """Return a process's start time in clock ticks since boot."""
     return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[19])
 
 

@@ -1,4 +1,4 @@
-"""Keeps the services of a machine running, bounds their logs, and reaps what they leave behind."""
+"""A process supervisor that restarts a machine's services, limits their log size and reaps orphaned processes."""
 
 import errno
 import json
@@ -10,172 +10,177 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-_HANDLED = (signal.SIGCHLD, signal.SIGHUP, signal.SIGTERM)
-_FIRST_BACKOFF_S = 0.2
-_LONGEST_BACKOFF_S = 10.0
-_STEADY_AFTER_S = 30.0
-"""A service that ran for so long may be started at once again."""
-_TURN_S = 0.05
-_SLOW_TURN_S = 0.5
+_HANDLED_SIGNALS = (signal.SIGCHLD, signal.SIGHUP, signal.SIGTERM)
+_INITIAL_BACKOFF_S = 0.2
+_MAX_BACKOFF_S = 10.0
+_STABLE_AFTER_S = 30.0
+"""A service that has run for this many seconds has its restart backoff reset."""
+_FAST_POLL_S = 0.05
+_SLOW_POLL_S = 0.5
 _LOG_LIMIT_BYTES = 8 << 20
 _LOG_KEPT_BYTES = 1 << 20
 _LOG_CHECK_S = 15.0
 
 
-def hold_signals() -> None:
-    """Signals wait until the supervisor asks for them."""
-    for number in _HANDLED:
+def block_signals() -> None:
+    """Block the handled signals, so that they stay pending until the supervisor calls `sigtimedwait`."""
+    for number in _HANDLED_SIGNALS:
         signal.signal(number, _ignore)
-    signal.pthread_sigmask(signal.SIG_BLOCK, _HANDLED)
+    signal.pthread_sigmask(signal.SIG_BLOCK, _HANDLED_SIGNALS)
 
 
 def _ignore(_number: int, _frame: FrameType | None) -> None:
-    """A handler, since process 1 isn't sent what it doesn't handle."""
+    """Do nothing. The kernel discards signals to PID 1 that have no handler."""
 
 
-def write(path: Path, text: str) -> None:
-    """Whole or not at all, whenever we are killed."""
-    new = path.with_name(f".{path.name}.new")
-    new.write_text(text)
-    new.replace(path)
+def write_atomic(path: Path, text: str) -> None:
+    """Write a file atomically."""
+    temp_file = path.with_name(f".{path.name}.new")
+    temp_file.write_text(text)
+    temp_file.replace(path)
 
 
-class _Running:
-    """One program that is to run, and the process that it is now, if it is."""
+class _ServiceState:
+    """Runtime state of one service: its entry in services.json, its current process and its restart backoff."""
 
-    def __init__(self, wanted: dict[str, Any]) -> None:
-        self.wanted = wanted
-        self.name: str = wanted["name"]
+    def __init__(self, config: dict[str, Any]) -> None:
+        self.config = config
+        self.name: str = config["name"]
         self.pid: int | None = None
-        self.since = 0.0
+        self.started_at = 0.0
         self.restarts = 0
         self.last_exit: int | None = None
         self.kill_at: float | None = None
-        self._backoff_s = _FIRST_BACKOFF_S
+        self._backoff_s = _INITIAL_BACKOFF_S
         self._not_before = 0.0
-        self._waits_since = time.monotonic()
+        self._waiting_since = time.monotonic()
 
     def may_start(self, now: float) -> bool:
-        return self.pid is None and now >= self._not_before and all(_there(need) for need in self.wanted["needs"])
+        return (
+            self.pid is None
+            and now >= self._not_before
+            and all(_accepts_connections(dependency) for dependency in self.config["needs"])
+        )
 
-    def is_urgent(self, now: float) -> bool:
-        """Whether it is worth looking often if it can be started: at a machine's start it is, in a long outage not."""
-        return self.pid is None and now - self._waits_since < _STEADY_AFTER_S
+    def needs_fast_poll(self, now: float) -> bool:
+        """Return whether to poll this service frequently: it is down, but has not been down for long."""
+        return self.pid is None and now - self._waiting_since < _STABLE_AFTER_S
 
     def start(self, log: Path, now: float) -> None:
         actions = [
             (os.POSIX_SPAWN_OPEN, 1, str(log), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644),
             (os.POSIX_SPAWN_DUP2, 1, 2),
         ]
-        argv: list[str] = self.wanted["argv"]
-        self.since = now
+        argv: list[str] = self.config["argv"]
+        self.started_at = now
         try:
             self.pid = os.posix_spawn(
                 argv[0],
                 argv,
-                self.wanted["environment"],
+                self.config["environment"],
                 file_actions=actions,
                 setsid=True,
                 setsigmask=[],
-                setsigdef=_HANDLED,
+                setsigdef=_HANDLED_SIGNALS,
             )
         except OSError as error:
-            print(f"{self.name} can't be started: {error}", flush=True)
-            self.ended(error.errno or errno.EIO, now)
+            print(f"cannot start {self.name}: {error}", flush=True)
+            self.record_exit(error.errno or errno.EIO, now)
         else:
-            os.setpriority(os.PRIO_PROCESS, self.pid, self.wanted["nice"])
+            os.setpriority(os.PRIO_PROCESS, self.pid, self.config["nice"])
 
-    def ended(self, code: int, now: float) -> None:
-        if now - self.since > _STEADY_AFTER_S:
-            self._backoff_s = _FIRST_BACKOFF_S
-            self._waits_since = now
+    def record_exit(self, code: int, now: float) -> None:
+        if now - self.started_at > _STABLE_AFTER_S:
+            self._backoff_s = _INITIAL_BACKOFF_S
+            self._waiting_since = now
         self.pid, self.kill_at, self.last_exit = None, None, code
         self.restarts += 1
         self._not_before = now + self._backoff_s
-        self._backoff_s = min(self._backoff_s * 2, _LONGEST_BACKOFF_S)
+        self._backoff_s = min(self._backoff_s * 2, _MAX_BACKOFF_S)
 
     def stop(self, now: float) -> None:
         if self.pid is not None and self.kill_at is None:
-            self.kill_at = now + self.wanted["stop_timeout_s"]
+            self.kill_at = now + self.config["stop_timeout_s"]
             os.kill(self.pid, signal.SIGTERM)
 
-    def kill_if_late(self, now: float) -> None:
+    def kill_if_overdue(self, now: float) -> None:
         if self.pid is not None and self.kill_at is not None and now > self.kill_at:
             os.kill(self.pid, signal.SIGKILL)
 
 
 class Supervisor:
-    """Starts each service when what it needs is there, and again when it ends.
+    """A supervisor that starts each service once its dependencies accept connections, and restarts it on exit.
 
-    SIGHUP: read services.json again; only what differs is ended or started. SIGTERM: end all services, then itself.
+    SIGHUP reloads services.json and stops or starts only the services that changed. SIGTERM stops all services, after
+    which `run` returns.
     """
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._services: dict[str, _Running] = {}
-        self._leaving: dict[int, _Running] = {}
-        """By process id: services that are wanted no more, or in another form, and are asked to end."""
+        self._services: dict[str, _ServiceState] = {}
+        self._terminating: dict[int, _ServiceState] = {}
+        """Removed or changed services that were sent SIGTERM and have not exited yet, by PID."""
         self._stopping = False
         self._logs_checked = 0.0
         self._load()
 
     def run(self) -> None:
         while True:
-            self._turn()
-            if self._stopping and not self._leaving:
+            self._reconcile()
+            if self._stopping and not self._terminating:
                 return
-            self._hear(self._pause_s())
+            self._wait_for_signal(self._poll_interval_s())
 
     def _load(self) -> None:
         entries: list[dict[str, Any]] = json.loads((self._folder / "services.json").read_text())
-        wanted = {entry["name"]: entry for entry in entries if entry["enabled"] and not self._stopping}
-        for name, running in list(self._services.items()):
-            if wanted.get(name) != running.wanted:
-                self._dismiss(running)
-        for name, entry in wanted.items():
+        enabled = {entry["name"]: entry for entry in entries if entry["enabled"] and not self._stopping}
+        for name, service in list(self._services.items()):
+            if enabled.get(name) != service.config:
+                self._remove(service)
+        for name, entry in enabled.items():
             if name not in self._services:
-                self._services[name] = _Running(entry)
-        self._tell()
+                self._services[name] = _ServiceState(entry)
+        self._write_status()
 
-    def _dismiss(self, running: _Running) -> None:
-        del self._services[running.name]
-        if running.pid is not None:
-            running.stop(time.monotonic())
-            self._leaving[running.pid] = running
+    def _remove(self, service: _ServiceState) -> None:
+        del self._services[service.name]
+        if service.pid is not None:
+            service.stop(time.monotonic())
+            self._terminating[service.pid] = service
 
-    def _pause_s(self) -> float:
-        """Seconds until something is to be done without being asked."""
+    def _poll_interval_s(self) -> float:
+        """Return the seconds to wait for a signal before the next pass."""
         now = time.monotonic()
-        if self._leaving or any(running.is_urgent(now) for running in self._services.values()):
-            return _TURN_S
-        return _SLOW_TURN_S if any(running.pid is None for running in self._services.values()) else _LOG_CHECK_S
+        if self._terminating or any(service.needs_fast_poll(now) for service in self._services.values()):
+            return _FAST_POLL_S
+        return _SLOW_POLL_S if any(service.pid is None for service in self._services.values()) else _LOG_CHECK_S
 
-    def _hear(self, timeout_s: float) -> None:
-        heard = signal.sigtimedwait(_HANDLED, timeout_s)
-        if heard is None:
+    def _wait_for_signal(self, timeout_s: float) -> None:
+        received = signal.sigtimedwait(_HANDLED_SIGNALS, timeout_s)
+        if received is None:
             return
-        if heard.si_signo == signal.SIGTERM:
+        if received.si_signo == signal.SIGTERM:
             self._stopping = True
-        if heard.si_signo in (signal.SIGTERM, signal.SIGHUP):
+        if received.si_signo in (signal.SIGTERM, signal.SIGHUP):
             self._load()
 
-    def _turn(self) -> None:
+    def _reconcile(self) -> None:
         now = time.monotonic()
         self._reap(now)
-        for running in self._leaving.values():
-            running.kill_if_late(now)
-        leaving = {running.name for running in self._leaving.values()}
-        for name, running in self._services.items():
-            if name not in leaving and running.may_start(now):
-                running.start(self._folder / "log" / f"{name}.log", now)
-                self._tell()
+        for service in self._terminating.values():
+            service.kill_if_overdue(now)
+        leaving = {service.name for service in self._terminating.values()}
+        for name, service in self._services.items():
+            if name not in leaving and service.may_start(now):
+                service.start(self._folder / "log" / f"{name}.log", now)
+                self._write_status()
         if now - self._logs_checked > _LOG_CHECK_S:
             self._logs_checked = now
-            self._bound_logs()
+            self._rotate_logs()
 
     def _reap(self, now: float) -> None:
-        """Our own services, and whatever processes were left to us because their parents ended."""
-        by_pid = {running.pid: running for running in self._services.values()}
+        """Reap exited services, and orphaned processes that were reparented to PID 1."""
+        by_pid = {service.pid: service for service in self._services.values()}
         changed = False
         while True:
             try:
@@ -184,25 +189,25 @@ class Supervisor:
                 break
             if pid == 0:
                 break
-            if self._leaving.pop(pid, None):
+            if self._terminating.pop(pid, None):
                 changed = True
-            if running := by_pid.get(pid):
-                running.ended(os.waitstatus_to_exitcode(status), now)
-                print(f"{running.name} ended with {running.last_exit}", flush=True)
+            if service := by_pid.get(pid):
+                service.record_exit(os.waitstatus_to_exitcode(status), now)
+                print(f"{service.name} exited with code {service.last_exit}", flush=True)
                 changed = True
         if changed:
-            self._tell()
+            self._write_status()
 
-    def _tell(self) -> None:
+    def _write_status(self) -> None:
         services = {
-            name: {"pid": running.pid, "restarts": running.restarts, "last_exit": running.last_exit}
-            for name, running in self._services.items()
+            name: {"pid": service.pid, "restarts": service.restarts, "last_exit": service.last_exit}
+            for name, service in self._services.items()
         }
-        leaving = [running.name for running in self._leaving.values()]
-        write(self._folder / "status.json", json.dumps({"services": services, "leaving": leaving}))
+        leaving = [service.name for service in self._terminating.values()]
+        write_atomic(self._folder / "status.json", json.dumps({"services": services, "leaving": leaving}))
 
-    def _bound_logs(self) -> None:
-        """The end of a log that grew too long goes to *.old; the file itself is emptied: its writer has it open."""
+    def _rotate_logs(self) -> None:
+        """Save the tail of each oversized log as *.old, then truncate in place: the writer keeps the file open."""
         for log in (self._folder / "log").glob("*.log"):
             if log.stat().st_size > _LOG_LIMIT_BYTES:
                 with log.open("r+b") as file:
@@ -211,16 +216,16 @@ class Supervisor:
                     file.truncate(0)
 
 
-def _there(need: str) -> bool:
-    """Whether something that a service waits for answers: `unix:PATH` or `tcp:HOST:PORT`."""
-    kind, _, where = need.partition(":")
+def _accepts_connections(dependency: str) -> bool:
+    """Return whether a dependency, `unix:PATH` or `tcp:HOST:PORT`, accepts connections."""
+    kind, _, address = dependency.partition(":")
     try:
         if kind == "unix":
             with socket.socket(socket.AF_UNIX) as unix:
                 unix.settimeout(0.2)
-                unix.connect(where)
+                unix.connect(address)
         else:
-            host, _, port = where.rpartition(":")
+            host, _, port = address.rpartition(":")
             socket.create_connection((host, int(port)), 0.2).close()
     except OSError:
         return False

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from local.cluster.cgroups import CgroupTree, mount_points
-from local.cluster.init.supervise import write
+from local.cluster.init.supervise import write_atomic
 from local.cluster.machine import Machine, Service
 
 CHECKOUT = Path(__file__).resolve().parents[3]
@@ -21,7 +21,7 @@ SUPERVISOR = """
 import sys
 from pathlib import Path
 from local.cluster.init import supervise
-supervise.hold_signals()
+supervise.block_signals()
 supervise.Supervisor(Path(sys.argv[1])).run()
 """
 
@@ -41,7 +41,7 @@ def machine(tmp_path: Path) -> Machine:
 
 def test_init_process_is_identified_by_pid_start_time_and_boot_id(machine: Machine) -> None:
     pid = os.getpid()
-    write(machine.folder / "pid", json.dumps({"pid": pid, "started": _start_time(pid), "boot": _boot_id()}))
+    write_atomic(machine.folder / "pid", json.dumps({"pid": pid, "started": _start_time(pid), "boot": _boot_id()}))
     assert machine.pid() == pid
 
 
@@ -101,7 +101,7 @@ def supervise(tmp_path: Path) -> Iterator[Callable[..., subprocess.Popen[bytes]]
 
 
 def write_services(folder: Path, *services: Service) -> None:
-    write(folder / "services.json", json.dumps([asdict(service) for service in services]))
+    write_atomic(folder / "services.json", json.dumps([asdict(service) for service in services]))
 
 
 def _shell(name: str, script: str, needs: tuple[str, ...] = (), *, enabled: bool = True) -> Service:

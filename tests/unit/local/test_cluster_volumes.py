@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from local.cluster.volumes import SELECTED_NODE, Settings, is_to_be_removed, volume_for, wants_volume
+from local.cluster.volumes import SELECTED_NODE, Settings, needs_volume, should_delete, volume_for
 
 SETTINGS = Settings(
     server="https://127.0.0.1:6443",
@@ -30,7 +30,7 @@ CLAIM: dict[str, Any] = {
 
 
 def test_pending_pvc_with_a_selected_node_needs_a_volume() -> None:
-    assert wants_volume(CLAIM, SETTINGS)
+    assert needs_volume(CLAIM, SETTINGS)
 
 
 @pytest.mark.parametrize(
@@ -49,7 +49,7 @@ def test_pending_pvc_with_a_selected_node_needs_a_volume() -> None:
 def test_ineligible_pvc_is_ignored(part: str, change: dict[str, Any]) -> None:
     claim = deepcopy(CLAIM)
     claim[part] |= change
-    assert not wants_volume(claim, SETTINGS)
+    assert not needs_volume(claim, SETTINGS)
 
 
 def test_volume_is_a_directory_on_the_selected_node() -> None:
@@ -76,10 +76,10 @@ def test_volume_is_a_directory_on_the_selected_node() -> None:
 )
 def test_volume_is_deleted_when_released_and_not_retained(policy: str, phase: str, *, removed: bool) -> None:
     volume = volume_for(CLAIM, policy, SETTINGS) | {"status": {"phase": phase}}
-    assert is_to_be_removed(volume, SETTINGS) is removed
+    assert should_delete(volume, SETTINGS) is removed
 
 
 def test_volume_of_another_provisioner_is_not_deleted() -> None:
     volume = volume_for(CLAIM, "Delete", SETTINGS) | {"status": {"phase": "Released"}}
     volume["metadata"]["annotations"] = {"pv.kubernetes.io/provisioned-by": "theirs"}
-    assert not is_to_be_removed(volume, SETTINGS)
+    assert not should_delete(volume, SETTINGS)
