@@ -25,7 +25,7 @@ def entry_of(recipe: Recipe) -> Path:
 
 def make(recipe: Recipe, target: Path, progress: Progress) -> None:
     """Write the image archive to `target`, using its parent directory as scratch space. Raises LocalError."""
-    if registry.is_reachable(registry.registry_host(recipe.repository)):
+    if registry.is_reachable(registry.host_of(recipe.repository)):
         try:
             registry.pull(recipe.public_ref, _pulled_refs(recipe), target)
         except registry.PullError as error:

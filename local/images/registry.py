@@ -39,7 +39,7 @@ def is_reachable(host: str) -> bool:
         return False
 
 
-def registry_host(ref: str) -> str:
+def host_of(ref: str) -> str:
     """Return the registry host of a fully qualified reference."""
     return ref.partition("/")[0]
 

@@ -213,7 +213,7 @@ def test_each_recipe_has_a_distinct_cache_entry() -> None:
 
 def test_closed_port_is_not_a_reachable_registry() -> None:
     assert registry.is_reachable("localhost:1") is False
-    assert registry.registry_host("registry.k8s.io/pause:3.10") == "registry.k8s.io"
+    assert registry.host_of("registry.k8s.io/pause:3.10") == "registry.k8s.io"
 
 
 def test_failed_build_cancels_pending_builds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
