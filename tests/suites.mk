@@ -36,9 +36,9 @@ test-unit:
 test-core:
 	$(PYTEST) -n 4 --dist worksteal -m core tests/integration tests/dataplane tests/agent
 
-# Three journeys at a time keep two cores busy. The longest ones, which have the most steps, start first.
+# Two journeys at a time keep two cores busy. The longest ones, which have the most steps, start first.
 test-journeys: local-cluster
-	$(E2E) -n 3 --dist loadfile -v -m 'not exclusive' tests/e2e/journeys
+	$(E2E) -n 2 --dist loadfile -v -m 'not exclusive' tests/e2e/journeys
 
 test-node-loss: local-cluster
 	$(E2E) -v -m exclusive tests/e2e/journeys

@@ -146,14 +146,17 @@ def change_password(deployment: Deployment[Any]) -> None:
     on_every_server(deployment, "CLIENT KILL TYPE replica")
 
 
-def deploy_missing_image(deployment: Deployment[Any]) -> None:
+def deploy_missing_image(deployment: Deployment[Any], kube: Kube) -> None:
     """Roll out an image that cannot be pulled, and revert it. Only one Pod per instance may be affected."""
-    before = deployment.pod_uids()
+    namespace = deployment.stack.namespace
+    before = object_uids(kube, namespace, "pods")
     with deployment.writing(must_recover=True) as records:
         deployment.change(version=None, image=MISSING_IMAGE)
-        assert_refused(deployment.stack.up(expect=None, timeout_s=3 * TIMEOUT_S), MISSING_IMAGE)
+        # Without the option, Pulumi would not start on an instance once another one has failed.
+        assert_refused(deployment.stack.up("--continue-on-error", expect=None, timeout_s=3 * TIMEOUT_S), MISSING_IMAGE)
+        after = object_uids(kube, namespace, "pods")
         for instance in deployment.each:
-            replaced = [name for name, pod in instance.pods().items() if pod["metadata"]["uid"] != before[name]]
+            replaced = [pod for pod in before if pod.startswith(f"pods/{instance.name}-") and after[pod] != before[pod]]
             assert len(replaced) == 1, f"the rollout of {instance.name} must stop at its first Pod: {replaced}"
         deployment.apply(version="8.1", image=None)
     assert not any(record.errors for record in records), records
@@ -170,6 +173,13 @@ def upgrade(deployment: Deployment[Any]) -> Result:
     assert after.keys() == before.keys()
     assert set(after.values()).isdisjoint(before.values())
     return result
+
+
+def attempt_downgrade(deployment: Deployment[Any]) -> None:
+    """Preview a return to 8.1, which cannot read the RDB format of 9.1. The preview must fail."""
+    deployment.change(version="8.1")
+    assert_refused(deployment.stack.run("preview", expect=None), "8.1.8", "9.1")
+    deployment.change(version="9.1")
 
 
 def pause_and_resume(deployment: Deployment[Any], kube: Kube) -> None:

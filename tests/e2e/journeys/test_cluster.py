@@ -135,8 +135,10 @@ def test_scale_out_is_killed_and_resumed(deployment: Deployment[Cluster], cluste
     deployment.assert_nothing_lost()
 
 
-def test_bad_image_stops_the_rollout_and_is_reverted(deployment: Deployment[Cluster], cluster: Cluster) -> None:
-    steps.deploy_missing_image(deployment)
+def test_bad_image_stops_the_rollout_and_is_reverted(
+    deployment: Deployment[Cluster], cluster: Cluster, kube: Kube
+) -> None:
+    steps.deploy_missing_image(deployment, kube)
     cluster.ready()
     deployment.assert_nothing_lost()
 
@@ -149,6 +151,10 @@ def test_upgrade_from_8_1_to_9_1(deployment: Deployment[Cluster], cluster: Clust
     assert probe.layout(after) == probe.layout(before)
     assert all(primaries(after)[shard] != pod for shard, pod in primaries(before).items()), "one switchover per shard"
     deployment.assert_nothing_lost()
+
+
+def test_downgrade_is_refused(deployment: Deployment[Cluster]) -> None:
+    steps.attempt_downgrade(deployment)
 
 
 def test_scale_in(deployment: Deployment[Cluster], cluster: Cluster, kube: Kube) -> None:

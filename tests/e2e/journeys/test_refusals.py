@@ -29,7 +29,6 @@ MISTAKES: dict[str, tuple[dict[str, Any], str, str]] = {
 }
 #: The refused spec, and facts that the error must contain.
 UNSAFE_CHANGES: dict[str, tuple[dict[str, Any], tuple[str, ...]]] = {
-    "downgrade": ({**SPEC, "version": "8.1"}, ("8.1.8", "9.1")),
     "other-architecture": ({"architecture": "replica"}, ("cluster", "replica", "copy the data")),
     "restart-of-the-only-copy": ({**SPEC, "restart": "now"}, ("only copy", "allowDataLoss")),
     "value-that-the-server-rejects": (

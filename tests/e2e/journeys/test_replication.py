@@ -101,8 +101,8 @@ def test_scale_out_is_killed_and_resumed(deployment: Both) -> None:
     deployment.assert_nothing_lost()
 
 
-def test_bad_image_stops_the_rollout_and_is_reverted(deployment: Both) -> None:
-    steps.deploy_missing_image(deployment)
+def test_bad_image_stops_the_rollout_and_is_reverted(deployment: Both, kube: Kube) -> None:
+    steps.deploy_missing_image(deployment, kube)
     deployment.with_replicas(2).ready()
     deployment.assert_nothing_lost()
 
@@ -117,6 +117,10 @@ def test_upgrade_from_8_1_to_9_1(deployment: Both) -> None:
         created = {name: pod["metadata"]["creationTimestamp"] for name, pod in instance.pods().items()}
         assert max(created, key=created.__getitem__) == before[instance.name], "the old primary is replaced last"
     deployment.assert_nothing_lost()
+
+
+def test_downgrade_is_refused(deployment: Both) -> None:
+    steps.attempt_downgrade(deployment)
 
 
 def test_switchover(deployment: Both) -> None:
