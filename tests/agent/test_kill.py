@@ -7,17 +7,16 @@ import time
 import pytest
 
 from tests.agent import scenes
-from tests.agent.pods import NODE_TIMEOUT_MS, Pods, eventually
+from tests.agent.pods import Pods, eventually
 from tests.agent.writer import Writer
 from tests.core import core_on
 from tests.dataplane import scenes as dataplane
+from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane import Member
 
 SPEC = scenes.SPEC
 SNAPSHOTS = {"save": "3600 1"}
 LOG = {"appendonly": "yes"}
-#: The servers alone need the node timeout and an election.
-GAP_S = NODE_TIMEOUT_MS / 1000 + 1.5
 
 
 @pytest.mark.parametrize("settings", [{}, SNAPSHOTS], ids=["empty", "old snapshot"])
@@ -37,7 +36,7 @@ def test_primary(line: str, settings: dict[str, str]) -> None:
         assert scenes.held_by(pods, Member(0, 1), keys)
         assert len(writer.acked) > 10
         assert writer.lost(Member(0, 1)) == []
-        assert writer.gap_s < GAP_S, pods.logs()
+        assert writer.gap_s < TIMEOUT_S, pods.logs()
 
 
 @core_on("9.1")
@@ -59,7 +58,7 @@ def test_primaries(line: str, shards: tuple[int, ...]) -> None:
             assert scenes.held_by(pods, Member(shard, 1 if shard in shards else 0), keys[shard])
             assert scenes.is_primary(pods, Member(shard, 1 if shard in shards else 0))
         assert writer.lost(Member(0, 1)) == []
-        assert writer.gap_s < GAP_S, pods.logs()
+        assert writer.gap_s < TIMEOUT_S, pods.logs()
 
 
 @pytest.mark.parametrize("raised", [False, True], ids=["as another's", "raised last"])

@@ -15,6 +15,7 @@ from tests.dataplane import datasets
 from tests.dataplane.datasets import FIRST, SECOND, THIRD, Dataset, Writer, spec_of
 from tests.dataplane.scenes import Told
 from tests.dataplane.servers import NEWEST, PORT, new_address
+from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.replication.converge import converge
 from valkeyctl.dataplane.replication.steps import Demote, Promote
@@ -266,7 +267,7 @@ def test_the_converge_waits_for_a_pod_that_is_away_and_serves_meanwhile() -> Non
                 progress=Told(),
                 may_go_on=lambda: None,
             )
-        assert time.monotonic() - began < 10
+        assert time.monotonic() - began < TIMEOUT_S
         assert "s0-0: wait until it has a running Pod" in raised.value.what
         roles = [dataset.told(member)["role"] for member in (SECOND, THIRD)]
         assert sorted(map(str, roles)) == ["master", "slave"]

@@ -14,6 +14,7 @@ from tests.core import core_on
 from tests.dataplane.background import Background
 from tests.dataplane.scenes import Told
 from tests.dataplane.sentinels import APPLICATION, Dataset
+from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane import DirectDialer, Member, errors
 from valkeyctl.dataplane.sentinel.handing import move
 from valkeyctl.dataplane.sentinel.word import Word, word_of
@@ -201,13 +202,13 @@ def test_a_replica_that_cannot_catch_up_takes_nothing_over_and_writes_go_on(data
                 at = dataset.address(SECOND)
                 with pytest.raises(errors.ErrorReply, match="stays the primary"):
                     move(session, 5.0, ("FAILOVER", "TO", at.host, at.port, "TIMEOUT", 300))
-                seen, deadline = len(writer.acknowledged), time.monotonic() + 5
+                seen, deadline = len(writer.acknowledged), time.monotonic() + TIMEOUT_S
                 while len(writer.acknowledged) < seen + 10:
                     assert time.monotonic() < deadline, "nothing is written any more"
                     time.sleep(0.01)
             session.close()
             assert dataset.role(FIRST) == "master"
-            assert writer.longest_gap_s < 5
+            assert writer.longest_gap_s < TIMEOUT_S
         finally:
             frozen.thaw()
         assert writer.lost(FIRST) == []

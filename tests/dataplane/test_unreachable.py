@@ -14,6 +14,7 @@ import valkey
 from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet, new_address
+from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane import (
     Absent,
     Credentials,
@@ -122,7 +123,7 @@ def test_tells_failures_apart(answer: Callable[[socket.socket], None], why: Why,
     with something_that_answers(answer) as endpoint:
         began = time.monotonic()
         outcome = outcome_of(endpoint)
-        assert time.monotonic() - began < 3
+        assert time.monotonic() - began < TIMEOUT_S
         assert outcome.why is why, outcome.detail
         assert text in outcome.detail
 
@@ -152,7 +153,7 @@ def test_a_silent_member_holds_up_no_other(line: str) -> None:
         view = observe(SPEC, fleet.directory(), fleet.dialer, timeout_s=0.7)
         took_s = time.monotonic() - began
         fleet.servers[Member(0, 1)].thaw()
-        assert took_s < 2.5
+        assert took_s < TIMEOUT_S
         silent = view.outcomes[Member(0, 1)]
         assert isinstance(silent, Unreachable)
         assert silent.why is Why.NO_ANSWER

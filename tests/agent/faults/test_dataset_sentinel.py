@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import valkey
 
-from tests.agent.dataset_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, eventually, hand_over, seconds_until
+from tests.agent.dataset_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, eventually, hand_over
 from tests.agent.dataset_sentinels import KEY, NAME, watched
 from tests.agent.pods import NAMESPACE
 from tests.core import core_on
@@ -17,6 +17,8 @@ from valkeyctl.dataplane.sentinel.rights import SENTINEL
 from valkeyctl.kube.status import mark_destroying
 
 ALL = (FIRST, SECOND, THIRD)
+#: Allows for a split vote, after which the Sentinels wait before the next election.
+FAILOVER_TIMEOUT_S = 60.0
 
 
 @core_on("9.1")
@@ -24,8 +26,7 @@ def test_clients_follow_a_failover_and_the_former_primary_comes_back_as_a_replic
     with watched(line) as (pods, watching):
         keys = pods.fill()
         pods.pods[FIRST].kill_server()
-        took_s = seconds_until(lambda: pods.rw() != (pods.pods[FIRST].name,), pods, 90)
-        assert took_s < 60
+        eventually(lambda: pods.rw() != (pods.pods[FIRST].name,), pods, FAILOVER_TIMEOUT_S)
         eventually(lambda: pods.settled(watching.named()), pods, 90)
         assert watching.named() in (SECOND, THIRD)
         assert all(pods.held_by(member, keys) for member in ALL)

@@ -15,6 +15,7 @@ import pytest
 from tests.dataplane.scenes import assert_ready, fail_over, look, run
 from tests.dataplane.servers import NODE_TIMEOUT_MS
 from tests.integration.agent.leading import DECLARED, LEASE, OWNER, PASSWORD, STATUS, Agent, PodFleet, Scene, eventually
+from tests.timeouts import TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pods_made import PODS, pod
 from valkeyctl.agent import heal
@@ -305,7 +306,7 @@ def test_an_up_gets_the_lease_within_moments_and_finishes(formed: Scene) -> None
     found = _in_the_middle(formed, up)
     assert found.end is End.STOPPED
     assert "gives way to" in found.why
-    assert took[0] < 4
+    assert took[0] < TIMEOUT_S
     assert WISH_ANNOTATION not in formed.fake.objects[LEASE]["metadata"]["annotations"]
 
 

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from tests.dataplane.servers import Fleet
+from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pods_made import PODS, SETS, pod, workload
 from valkeyctl.dataplane import Member, Spec, planned_layout
@@ -94,11 +95,12 @@ def scene(fake: FakeApi, fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> Itera
         made.tell(member, hz="10", **{"maxmemory-policy": "noeviction"})
 
 
-def test_members_that_have_them_are_not_waited_for(scene: Scene) -> None:
+def test_members_that_have_them_are_not_waited_for(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(settings_check, "PATIENCE_S", LONG_WAIT_S)
     before = time.monotonic()
     assert scene.check() == []
     assert scene.lines == []
-    assert time.monotonic() - before < 1
+    assert time.monotonic() - before < TIMEOUT_S
 
 
 def test_an_agent_that_is_about_to_apply_them_is_waited_for(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:

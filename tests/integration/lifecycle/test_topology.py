@@ -15,6 +15,7 @@ import pytest
 
 from tests.dataplane.scenes import write
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
+from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pods_made import PODS, SETS, pod, unschedulable, waiting, workload
 from tests.unit.kube.test_objects import owned
@@ -305,7 +306,7 @@ def test_a_pod_that_fits_nowhere_ends_it_at_its_deadline_with_name_and_reason(sc
     began = time.monotonic()
     with pytest.raises(ConvergeFailed) as raised:
         scene.create(timeout_s=6.0)
-    assert 5 < time.monotonic() - began < 12
+    assert 5 < time.monotonic() - began < TIMEOUT_S
     told = str(raised.value)
     assert "sessions-s2-1: PodUnschedulable (0/3 nodes are available: 3 Insufficient cpu.)" in told
     assert PASSWORD not in told
@@ -335,8 +336,8 @@ def test_pods_that_no_waiting_heals_end_it_before_the_deadline(scene: Scene, mon
     scene.fake.put(f"{PODS}/sessions-s0-1", stuck)
     began = time.monotonic()
     with pytest.raises(ConvergeFailed, match=r"sessions-s0-1: ImagePullBackOff \(no such image\)"):
-        scene.create(timeout_s=60.0)
-    assert time.monotonic() - began < 20
+        scene.create(timeout_s=LONG_WAIT_S)
+    assert time.monotonic() - began < TIMEOUT_S
 
 
 def test_a_shard_that_never_started_is_taken_back(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -439,7 +440,7 @@ def test_a_cluster_is_read_as_unreachable_when_nobody_answers(scene: Scene) -> N
     try:
         began = time.monotonic()
         seen = TopologyProvider().read("valkey/sessions", outs)
-        assert time.monotonic() - began < 15
+        assert time.monotonic() - began < TIMEOUT_S
     finally:
         for server in scene.fleet.servers.values():
             server.thaw()

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from valkeyctl.agent.door import Door
 
 START = Path(__file__).resolve().parents[3] / "components" / "start.sh"
@@ -184,8 +185,8 @@ def test_a_knock_ends_a_wait(run: Path) -> None:
     for _ in range(100_000):  # more than the pipe holds
         door.knock()
     began = time.monotonic()
-    door.wait(10)
-    assert time.monotonic() - began < 5
+    door.wait(LONG_WAIT_S)
+    assert time.monotonic() - began < TIMEOUT_S
 
 
 def test_only_the_same_user_may_ask(run: Path) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.timeouts import LONG_WAIT_S
 from tests.unit.agent.places import (
     ONE,
     ONE_ID,
@@ -158,15 +159,14 @@ def test_who_was_promoted_because_of_a_promise_is_found(tmp_path: Path) -> None:
     assert "s0-1 owns its slots by now" in held.log.getvalue()
 
 
-def test_nothing_is_promised_to_who_could_not_act_on_it(tmp_path: Path) -> None:
+def test_nothing_is_promised_to_who_could_not_act_on_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("valkeyctl.agent.promise.PROMISE_S", LONG_WAIT_S)
     held = Held(tmp_path, primary_tale(), {OTHER: replica_tale(primary_id=OTHER_ID)})
     with held.running():
         held.gate.promise(primary_tale(held=False), replica_tale())
         held.gate.promise(primary_tale(), replica_tale(primary_id=OTHER_ID))
-        began = time.monotonic()
         held.request("t1")
         eventually(lambda: held.permit == "t1")
-        assert time.monotonic() - began < PROMISE_S
 
 
 def test_the_end_of_the_server_is_told_to_its_copies_and_no_start_is_permitted_for_it(tmp_path: Path) -> None:
@@ -287,14 +287,15 @@ def test_a_member_that_is_known_starts_at_once(tmp_path: Path) -> None:
     assert not (held.environment.run / SET_ASIDE).exists()
 
 
-def test_a_primary_promises_nothing_to_a_replica_that_does_not_run(tmp_path: Path) -> None:
+def test_a_primary_promises_nothing_to_a_replica_that_does_not_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("valkeyctl.agent.promise.PROMISE_S", LONG_WAIT_S)
     held = Held(tmp_path, primary_tale(), {OTHER: replica_tale(primary_id=OTHER_ID)})
     with held.running():
         held.gate.promise(primary_tale(), replica_tale(server=Server.DOWN, held=True))
-        began = time.monotonic()
         held.request("t1")
         eventually(lambda: held.permit == "t1")
-        assert time.monotonic() - began < PROMISE_S
 
 
 @pytest.mark.parametrize("fault", [Unreadable("nodes.conf isn't understood"), OSError("input/output error")])

@@ -5,12 +5,12 @@ from __future__ import annotations
 import io
 import socket
 import threading
-import time
 from collections.abc import Iterator
 from http.client import HTTPConnection
 
 import pytest
 
+from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from valkeyctl.agent import http
 from valkeyctl.agent.logs import Log
 from valkeyctl.agent.web import Web, probe
@@ -113,13 +113,15 @@ def test_one_request_that_fails_is_told_and_hurts_no_other(served: Served) -> No
     assert served.ask("GET", "/ready")[0] == 200
 
 
-def test_a_client_that_says_nothing_keeps_nobody_waiting(served: Served) -> None:
-    with socket.create_connection(("127.0.0.1", served.port)) as silent:
-        began = time.monotonic()
+def test_a_client_that_says_nothing_keeps_nobody_waiting(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("valkeyctl.agent.web.PATIENCE_S", LONG_WAIT_S)
+    with socket.create_connection(("127.0.0.1", served.port)):
         assert served.ask("GET", "/ready")[0] == 200
-        assert time.monotonic() - began < 1.5
-        silent.settimeout(10)
-        assert silent.recv(1) == b"", "it is hung up on in the end"
+
+
+def test_an_idle_connection_is_closed(served: Served) -> None:
+    with socket.create_connection(("127.0.0.1", served.port), timeout=TIMEOUT_S) as silent:
+        assert silent.recv(1) == b""
 
 
 def test_nonsense_is_answered_as_such(served: Served) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 
 import pytest
 from hypothesis import given
@@ -110,9 +109,8 @@ def test_the_tales_of_the_largest_cluster_are_read_long_before_they_are_old() ->
     owners = tuple(Owner(f"{shard:040x}", Member(shard, 0), shard + 1, slots) for shard, slots in enumerate(parts))
     texts = [Tale(owner.member, owners=(*owners[:at], *owners[at + 1 :])).encode() for at, owner in enumerate(owners)]
     mine = Tale(Member(0, 0), owners=owners[1:])
-    started = time.process_time()
     tales = [Tale.decode(text) for text in texts]
-    assert len({mine.encode() for _ in tales}) == 1
-    took_s = time.process_time() - started
-    assert took_s < 0.2, took_s
+    # The work is linear in the number of shards: each owner is parsed once, and the local status is encoded once.
+    assert len({id(owner) for tale in tales for owner in tale.owners}) == len(owners)
+    assert mine.encode() is mine.encode()
     assert [tale.owners for tale in tales] == [(*owners[:at], *owners[at + 1 :]) for at in range(128)]

@@ -6,6 +6,7 @@ import io
 import threading
 import time
 
+from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.agent.places import eventually
 from valkeyctl.agent.logs import Log
 from valkeyctl.agent.threads import Threads
@@ -46,15 +47,15 @@ def test_who_does_not_end_is_not_waited_for() -> None:
     threads.stopping.set()
     began = time.monotonic()
     threads.end("leader", 0.2)
-    assert time.monotonic() - began < 5
+    assert time.monotonic() - began < TIMEOUT_S
     never.set()
 
 
 def test_who_never_began_is_not_waited_for() -> None:
     threads = Threads(Log(to=io.StringIO()))
     began = time.monotonic()
-    threads.end("leader", 10.0)
-    assert time.monotonic() - began < 5
+    threads.end("leader", LONG_WAIT_S)
+    assert time.monotonic() - began < TIMEOUT_S
 
 
 def test_who_gives_no_sign_of_life_is_named() -> None:

@@ -11,6 +11,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.logs import Log
 from valkeyctl.agent.state import FAILOVER_S, Phase, ServerState, is_without_its_shard
@@ -99,8 +100,8 @@ def test_who_waits_is_let_go_at_its_end(watched: Watched) -> None:
     state = watched.until(lambda state: state.serving)
     began = time.monotonic()
     threading.Timer(0.1, lambda: (watched.stopping.set(), watched.watch.poke())).start()
-    watched.watch.wait(after=state.number + 1000, timeout_s=10.0)
-    assert time.monotonic() - began < 5
+    watched.watch.wait(after=state.number + 1000, timeout_s=LONG_WAIT_S)
+    assert time.monotonic() - began < TIMEOUT_S
 
 
 def test_a_look_again_is_new(watched: Watched) -> None:

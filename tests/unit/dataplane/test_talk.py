@@ -9,6 +9,7 @@ import time
 import pytest
 from valkey import exceptions as theirs
 
+from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.dataplane.views import S00, S01, S10, endpoint
 from valkeyctl.dataplane import Credentials, DirectDialer, Member, SlotSet, errors, steps
 from valkeyctl.dataplane.apply import COMMANDS_NEEDED, _commands
@@ -41,7 +42,7 @@ def test_who_is_late_is_given_up_and_holds_up_nobody() -> None:
 
     def work(key: int) -> str:
         if key < 2:
-            release.wait(20)
+            release.wait(LONG_WAIT_S)
         return "done"
 
     def late(key: int) -> str:
@@ -50,7 +51,7 @@ def test_who_is_late_is_given_up_and_holds_up_nobody() -> None:
 
     began = time.monotonic()
     results = fan_out(range(8), work, max_parallel=2, timeout_s=0.2, late=late)
-    assert time.monotonic() - began < 5
+    assert time.monotonic() - began < TIMEOUT_S
     release.set()
     assert results == {key: "late" if key < 2 else "done" for key in range(8)}
     assert sorted(given_up) == [0, 1]

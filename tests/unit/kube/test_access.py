@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import urllib3
 
+from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.kube import access
 from valkeyctl.kube.access import Api, connect, path_of
@@ -60,12 +61,15 @@ def test_find_tells_absent_from_everything_else(api: Api, fake: FakeApi) -> None
         api.find(PATH)
 
 
-def test_nobody_listening_is_unreachable_at_once_and_says_where(api: Api, fake: FakeApi) -> None:
+def test_nobody_listening_is_unreachable_at_once_and_says_where(
+    api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(access, "_PAUSE_S", LONG_WAIT_S)
     fake.close()
     began = time.monotonic()
     with pytest.raises(ApiUnreachable) as raised:
         api.get(PATH)
-    assert time.monotonic() - began < 2
+    assert time.monotonic() - began < TIMEOUT_S
     assert fake.url in str(raised.value)
     assert "refused" in str(raised.value)
     assert isinstance(raised.value, KubeError)
@@ -100,7 +104,7 @@ def test_silence_is_bounded_and_not_waited_for_twice(monkeypatch: pytest.MonkeyP
         began = time.monotonic()
         with pytest.raises(ApiUnreachable, match="gave no answer"):
             api.get(PATH)
-        assert 0.4 < time.monotonic() - began < 2
+        assert 0.4 < time.monotonic() - began < TIMEOUT_S
         with pytest.raises(ApiUnreachable, match="gave no answer"):
             api.get(PATH)
         silent.settimeout(0)

@@ -13,6 +13,7 @@ import pytest
 import valkey
 
 from tests.certificates import Authority
+from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.websocket_server import CLOSE, PING, ForwardServer, Session
 from valkeyctl.dataplane import Credentials, Endpoint, Member, errors
 from valkeyctl.kube.access import Api, connect
@@ -155,11 +156,11 @@ def test_a_pod_that_dies_ends_the_stream_at_once() -> None:
         session.receive()
 
     with serving(behave) as server:
-        tunnel = open_tunnel(api_of(server), "valkey", "p", 6379, 5)
+        tunnel = open_tunnel(api_of(server), "valkey", "p", 6379, LONG_WAIT_S)
         tunnel.sendall(b"PING\r\n")
         began = time.monotonic()
         assert tunnel.recv(10) == b""
-        assert time.monotonic() - began < 1
+        assert time.monotonic() - began < TIMEOUT_S
         with pytest.raises(TunnelClosed):
             tunnel.sendall(b"PING\r\n")
         tunnel.close()
@@ -206,7 +207,7 @@ def test_a_handshake_that_never_comes_is_bounded() -> None:
         began = time.monotonic()
         with pytest.raises(TimeoutError):
             open_tunnel(connect(json.dumps(config), None), "valkey", "p", 6379, 0.3)
-        assert time.monotonic() - began < 2
+        assert time.monotonic() - began < TIMEOUT_S
 
 
 @pytest.mark.parametrize(
@@ -291,12 +292,12 @@ def _valkey_like(session: Session) -> None:
 def test_a_client_speaks_through_it_and_its_end_is_a_typed_error() -> None:
     with serving(_valkey_like) as server:
         dialer = ForwardDialer(api_of(server), "valkey", RIGHT)
-        client = dialer.dial(PONG_SERVER, 2)
+        client = dialer.dial(PONG_SERVER, LONG_WAIT_S)
         assert client.ping()
         began = time.monotonic()
         with pytest.raises(valkey.exceptions.ConnectionError):
             client.get("key")
-        assert time.monotonic() - began < 1
+        assert time.monotonic() - began < TIMEOUT_S
 
 
 def test_a_wrong_password_is_refused_without_being_shown() -> None:

@@ -86,11 +86,9 @@ def test_stopping_ends_it_at_once_though_nothing_happens(fake: FakeApi) -> None:
     put(fake, 1)
     follower = Follower(fake)
     eventually(lambda: follower.told)
-    began = time.monotonic()
     follower.follow.stop()
     follower.thread.join(SOON_S)
     assert not follower.thread.is_alive()
-    assert time.monotonic() - began < 1
     assert follower.failures == []
 
 

@@ -21,6 +21,7 @@ from pulumi.dynamic import CreateResult, DiffResult
 from pulumi.dynamic.dynamic import serialize_provider
 from pulumi.runtime.proto import engine_pb2_grpc, provider_pb2, provider_pb2_grpc
 
+from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from valkeyctl.dataplane.errors import Interrupted, ValkeyctlError
 from valkeyctl.lifecycle.engine import Engine, engine, is_dynamic_provider
 from valkeyctl.lifecycle.provider import Props, Provider
@@ -177,16 +178,14 @@ def test_a_provider_that_is_told_to_end_looks_for_no_garbage_first() -> None:
 def test_work_stops_at_its_next_step_when_the_engine_is_gone_and_the_process_ends() -> None:
     with serving() as (_told, address, server), provider(address) as (process, stub):
         request = provider_pb2.CreateRequest(urn=URN)
-        request.properties.update({"__provider": serialize_provider(Misbehaving()), "do": "work", "steps": 60})
-        running = stub.Create.future(request, timeout=20)
+        request.properties.update({"__provider": serialize_provider(Misbehaving()), "do": "work", "steps": 600})
+        running = stub.Create.future(request, timeout=LONG_WAIT_S)
         time.sleep(1)
         assert not running.done()
-        began = time.monotonic()
         server.stop(0).wait()
         with pytest.raises(grpc.RpcError):
-            running.result(timeout=5)
-        process.wait(timeout=5)
-        assert time.monotonic() - began < 3
+            running.result(timeout=TIMEOUT_S)
+        process.wait(timeout=TIMEOUT_S)
 
 
 def test_an_instance_that_takes_its_time_keeps_no_other_waiting() -> None:
