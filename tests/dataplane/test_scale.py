@@ -104,9 +104,8 @@ def fill(fleet: Fleet, count: int = 60) -> dict[str, str]:
     return keys
 
 
-@pytest.mark.core
 @ways
-@pytest.mark.parametrize("more", [4, 6])
+@pytest.mark.parametrize("more", [4, pytest.param(6, marks=pytest.mark.core)])
 def test_scales_out_and_in_under_a_writer(line: str, method: str, more: int) -> None:
     first = declared(3, 1 if more == 4 else 0)
     with Fleet(first, line) as fleet:

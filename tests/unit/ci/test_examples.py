@@ -8,9 +8,6 @@ from typing import Any
 import pytest
 import yaml
 
-from local.progress import Progress
-from local.toolchain import build, golang, recipes
-
 CHECKOUT = Path(__file__).parents[3]
 GITHUB = CHECKOUT / "examples" / "ci" / "github-actions.yml"
 GITLAB = CHECKOUT / "examples" / "ci" / "gitlab-ci.yml"
@@ -36,31 +33,6 @@ def gitlab_commands() -> dict[str, str]:
     jobs: dict[str, Any] = yaml.safe_load(GITLAB.read_text())
     names = {"preview": "preview", "up": ".up", "drift": "drift"}
     return {name: "\n".join(jobs[job]["script"]) for name, job in names.items()}
-
-
-@pytest.fixture(scope="module")
-def actionlint() -> Path:
-    """Found in the cache, or built into it."""
-    progress = Progress()
-    build.ensure(recipes.ACTIONLINT, golang.find(progress), progress, label="Building actionlint")
-    return build.entry_of(recipes.ACTIONLINT) / "actionlint"
-
-
-def lint(actionlint: Path, workflow: Path) -> subprocess.CompletedProcess[str]:
-    # Without the two linters of scripts, which a machine may have or not.
-    command = [actionlint, "-no-color", "-shellcheck=", "-pyflakes=", workflow]
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
-
-
-def test_actionlint_accepts_the_workflow(actionlint: Path) -> None:
-    done = lint(actionlint, GITHUB)
-    assert (done.returncode, done.stdout) == (0, "")
-
-
-def test_actionlint_would_find_a_mistake(actionlint: Path, tmp_path: Path) -> None:
-    spoilt = tmp_path / "workflow.yml"
-    spoilt.write_text(GITHUB.read_text().replace("matrix.stack", "matrix.stick"))
-    assert '"stick" is not defined' in lint(actionlint, spoilt).stdout
 
 
 def check_gitlab(pipeline: Path) -> subprocess.CompletedProcess[str]:

@@ -57,7 +57,7 @@ def run(tools: Path, *, on_path: bool = True, stacks: str = "dev prod local", **
     # Without whatever pulumi this shell has.
     path = "/usr/bin:/bin"
     done = subprocess.run(
-        ["make", "-s", "policy", f"PY={tools / 'python'}", *words],
+        ["make", "-s", "--assume-old=venv", "policy", f"PY={tools / 'python'}", *words],
         cwd=CHECKOUT,
         env={**clean, "PATH": f"{tools}:{path}" if on_path else path, "STACKS": stacks, **variables},
         capture_output=True,

@@ -25,7 +25,7 @@ def run(folder: Path, *words: str, **variables: str) -> tuple[int, str]:
     python.chmod(0o755)
     clean = {name: value for name, value in os.environ.items() if not name.startswith(("KUBE", "MAKE", "STACK"))}
     done = subprocess.run(
-        ["make", "-s", "status", f"PY={python}", *words],
+        ["make", "-s", "--assume-old=venv", "status", f"PY={python}", *words],
         cwd=CHECKOUT,
         env={**clean, **variables},
         capture_output=True,
