@@ -38,7 +38,7 @@ def form(pods: DatasetPods) -> dict[str, str]:
     """What `up` does: start the Pods, appoint the first holder, and wait."""
     pods.start()
     assert appoint(pods.api, NAMESPACE, INSTANCE, FIRST, candidates=EVERYBODY)
-    eventually(lambda: pods.settled(FIRST), pods, 20)
+    eventually(lambda: pods.settled(FIRST), pods)
     pods.declare(replace(pods.declared, formed=True))
     return pods.fill()
 
@@ -51,13 +51,13 @@ def test_forms_and_follows_a_wish_with_its_endpoints_labels_and_clients(line: st
         with pods.connected(FIRST) as client, pods.connected(FIRST) as subscriber:
             subscriber.ask(("SUBSCRIBE", "news"))
             wish_for(pods.api, NAMESPACE, INSTANCE, THIRD)
-            eventually(lambda: pods.primaries() == [THIRD], pods, 20)
+            eventually(lambda: pods.primaries() == [THIRD], pods)
             eventually(lambda: pods.rw() == (pods.pods[THIRD].name,), pods)
             eventually(lambda: [pods.label(m) for m in EVERYBODY] == ["replica", "replica", "primary"], pods)
             # Who doesn't connect anew would be told READONLY for ever, or read what is older.
             eventually(client.gone, pods)
             eventually(subscriber.gone, pods)
-        eventually(lambda: pods.settled(THIRD), pods, 20)
+        eventually(lambda: pods.settled(THIRD), pods)
         assert pods.held_by(THIRD, keys)
 
 
@@ -66,7 +66,7 @@ def test_after_kill_9_clients_are_led_to_a_replica_with_all_data(line: str) -> N
     with pods_of(line, BY_LEASE) as pods:
         keys = form(pods)
         pods.pods[FIRST].kill_server()
-        eventually(lambda: pods.settled() and pods.primaries() != [FIRST], pods, 20)
+        eventually(lambda: pods.settled() and pods.primaries() != [FIRST], pods)
         assert pods.held_by(pods.primaries()[0], keys)
 
 
@@ -74,7 +74,7 @@ def test_a_pod_that_is_gone_is_replaced_and_comes_back_as_a_replica() -> None:
     with pods_of("9.1", BY_LEASE) as pods:
         keys = form(pods)
         pods.take_away(FIRST)
-        eventually(lambda: pods.settled() and pods.primaries() != [FIRST], pods, 20)
+        eventually(lambda: pods.settled() and pods.primaries() != [FIRST], pods)
         pods.begin(FIRST, empty=True)
         eventually(lambda: len(pods.pods) == 3 and pods.settled() and pods.primaries() != [FIRST], pods, 30)
         assert pods.held_by(FIRST, keys)
@@ -131,7 +131,7 @@ def test_a_replica_that_is_promoted_by_hand_is_put_back() -> None:
     with pods_of("9.1", BY_LEASE) as pods:
         keys = form(pods)
         pods.ask(SECOND, "REPLICAOF", "NO", "ONE")
-        eventually(lambda: pods.settled(FIRST), pods, 20)
+        eventually(lambda: pods.settled(FIRST), pods)
         assert pods.held_by(SECOND, keys)
 
 
@@ -141,7 +141,7 @@ def test_a_primary_that_is_about_to_stop_hands_over() -> None:
         keys = form(pods)
         assert "handed over" in hook(pods.pods[FIRST], handover_s=int(TIMEOUT_S))
         assert pods.primaries() != [FIRST]
-        eventually(lambda: pods.settled() and pods.primaries() != [FIRST], pods, 20)
+        eventually(lambda: pods.settled() and pods.primaries() != [FIRST], pods)
         assert pods.held_by(pods.primaries()[0], keys)
 
 
@@ -152,10 +152,10 @@ def test_a_primary_whose_disk_is_full_hands_over_to_a_replica_that_takes_writes(
         log.symlink_to("/dev/full")
         pods.start()
         assert appoint(pods.api, NAMESPACE, INSTANCE, FIRST, candidates=EVERYBODY)
-        eventually(lambda: pods.settled(FIRST), pods, 20)
+        eventually(lambda: pods.settled(FIRST), pods)
         with pytest.raises(valkey.ValkeyError, match="MISCONF"):
             pods.fill()
-        eventually(lambda: pods.rw() in {(pods.pods[member].name,) for member in (SECOND, THIRD)}, pods, 20)
+        eventually(lambda: pods.rw() in {(pods.pods[member].name,) for member in (SECOND, THIRD)}, pods)
         with pods.client(pods.primaries()[0]) as client:
             assert client.get("key 0") == "value 0"
             assert client.set("key 0", "another")
@@ -176,7 +176,7 @@ def test_the_pod_that_takes_the_place_of_the_only_one_goes_on_at_once(line: str)
     with pods_of(line, alone, **LOG) as pods:
         pods.start()
         assert appoint(pods.api, NAMESPACE, INSTANCE, FIRST, candidates=[FIRST])
-        eventually(lambda: pods.primaries() == [FIRST], pods, 20)
+        eventually(lambda: pods.primaries() == [FIRST], pods)
         keys = pods.fill()
         hook(pods.pods[FIRST])
         pods.pods[FIRST].end()

@@ -24,7 +24,6 @@ def test_a_frozen_primary_gives_way_as_soon_as_it_runs_again() -> None:
             assert pods.held_by(former, keys)
 
 
-@pytest.mark.core
 def test_a_primary_without_its_volume_waits_for_the_others_however_late_they_come() -> None:
     """All Pods were lost. It would take writes with nothing, and they would copy that over all that they have."""
     with watched("9.1", persistent=True, appendonly="yes", appendfsync="always") as (pods, _):

@@ -12,6 +12,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from tests.budget import examples
 from tests.unit.dataplane.world import World
 from valkeyctl.dataplane import (
     Blocked,
@@ -124,7 +125,9 @@ def mislead(world: World, member: Member, data: st.DataObject) -> None:
         world.settle()
 
 
-@settings(max_examples=100, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large])
+@settings(
+    max_examples=examples(quick=40, full=100), suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large]
+)
 @given(data=st.data())
 def test_reaches_the_goal_from_anywhere_by_safe_steps(data: st.DataObject) -> None:
     world = World(data.draw(specs()))
@@ -141,7 +144,7 @@ def test_reaches_the_goal_from_anywhere_by_safe_steps(data: st.DataObject) -> No
     assert_at_the_goal(world)
 
 
-@settings(max_examples=100)
+@settings(max_examples=examples(quick=40, full=100))
 @given(data=st.data())
 def test_reaches_the_goal_through_any_parts_of_plans(data: st.DataObject) -> None:
     """Every round may die anywhere; as long as some round gets something done, the goal comes nearer."""

@@ -12,6 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.budget import examples
 from tests.unit.dataplane.replication.world import World
 from valkeyctl.dataplane import Blocked, Done, Phase, Role
 from valkeyctl.dataplane.replication.model import ReplicationSpec
@@ -105,7 +106,7 @@ def _to_a_server(world: World, data: st.DataObject, what: str, member: object) -
 
 
 @given(spec=specs(), has_log=st.booleans(), data=st.data())
-@settings(max_examples=300)
+@settings(max_examples=examples(quick=100, full=300))
 def test_every_state_ends_at_the_goal_or_with_a_person(
     *, spec: ReplicationSpec, has_log: bool, data: st.DataObject
 ) -> None:
@@ -142,7 +143,7 @@ def test_every_state_ends_at_the_goal_or_with_a_person(
 
 
 @given(replicas=st.integers(1, 3), has_log=st.booleans(), data=st.data())
-@settings(max_examples=200)
+@settings(max_examples=examples(quick=100, full=200))
 def test_what_every_copy_had_when_all_went_is_there_afterwards(
     *, replicas: int, has_log: bool, data: st.DataObject
 ) -> None:
