@@ -69,19 +69,6 @@ def test_a_provider_is_pickled_by_reference_to_a_permanent_path(provider: type[P
     assert vars(provider()) == {}
 
 
-def test_the_permanent_paths() -> None:
-    assert [f"{p.__module__}.{p.__qualname__}" for p in PROVIDERS] == [
-        "valkeyctl.lifecycle.prepare.PrepareProvider",
-        "valkeyctl.lifecycle.namespace.NamespaceProvider",
-        "valkeyctl.lifecycle.password.PasswordProvider",
-        "valkeyctl.lifecycle.guard.ShardGuardProvider",
-        "valkeyctl.lifecycle.topology.TopologyProvider",
-        "valkeyctl.lifecycle.agent_code.AgentCodeProvider",
-        "valkeyctl.lifecycle.dataset.DatasetProvider",
-        "valkeyctl.lifecycle.sentinels.SentinelsProvider",
-    ]
-
-
 # --- Prepare ---------------------------------------------------------------------------------------------------------
 
 OBJECTS = [

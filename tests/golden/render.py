@@ -1,0 +1,90 @@
+"""Rendering of a golden spec through the real components, with Pulumi's mocks in place of the engine."""
+
+import json
+from functools import cache
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import pulumi
+import yaml
+
+from components import ManagedProvider, Namespace, make_all
+from settings import Settings, parse
+from tests.unit.components.recording import Program, record
+from valkeyctl.lifecycle.bundle import Bundle
+
+SPECS = Path(__file__).parent / "specs"
+MANIFESTS = Path(__file__).parent / "manifests"
+#: Replaces the digest of the agent bundle, so that editing the agent's code does not change the manifests.
+AGENT_DIGEST = "<agent-digest>"
+
+
+def spec_names() -> list[str]:
+    """Return the file names of all specs, sorted. A spec and its manifest have the same file name."""
+    return sorted(path.name for path in SPECS.glob("*.yaml"))
+
+
+def stale_manifests() -> list[Path]:
+    """Return the files in `manifests/` that have no spec."""
+    return sorted(path for path in MANIFESTS.glob("*") if path.name not in spec_names())
+
+
+@cache
+def resources(spec_name: str) -> Program:
+    """Return every resource that the program registers for a spec. Raises ValueError if the spec is invalid."""
+    config = yaml.safe_load((SPECS / spec_name).read_text())
+    problems, settings = parse({key: json.dumps(value) for key, value in config.items()})
+    if settings is None:
+        raise ValueError(f"{spec_name} is not a valid stack config: {'; '.join(problems)}")
+    # The digest is replaced before rendering, because the Pod template's revision is a hash that includes it.
+    with mock.patch.object(Bundle, "digest", property(lambda _: AGENT_DIGEST)):
+        return record(lambda: _declare(settings))
+
+
+def render(spec_name: str) -> str:
+    """Return the Kubernetes objects of a spec as YAML documents, sorted by kind and name, with sorted keys."""
+    objects = [_abbreviate(one.inputs) for one in resources(spec_name) if one.type.startswith("kubernetes:")]
+    objects.sort(key=lambda one: (one["kind"], one["metadata"]["name"]))
+    header = f"# Generated from ../specs/{spec_name} by `make golden`. Do not edit.\n"
+    return header + yaml.dump_all(objects, Dumper=_Dumper, explicit_start=True, allow_unicode=True, width=1000)
+
+
+def _declare(settings: Settings) -> None:
+    """Declare the same resources as the project's `__main__.py`."""
+    provider = ManagedProvider("kubernetes", settings.connection)
+    namespace = Namespace(
+        settings.namespace,
+        connection=settings.connection,
+        namespace=settings.namespace,
+        owner=f"{pulumi.get_organization()}/{pulumi.get_project()}/{pulumi.get_stack()}",
+        instances=sorted(settings.instances),
+        watched=settings.watched_from_elsewhere,
+    )
+    make_all(settings.instances, lambda _: pulumi.ResourceOptions(providers=[provider], depends_on=[namespace]))
+
+
+def _abbreviate(manifest: dict[str, Any]) -> dict[str, Any]:
+    """Replace the shell scripts and the catalog of server defaults in a ConfigMap with their hashes.
+
+    They are long, repeat in every instance, and are reviewed in their source files. The hash still reveals a change.
+    """
+    if manifest["kind"] != "ConfigMap":
+        return manifest
+    data = dict(manifest["data"])
+    for key, text in data.items():
+        if key.endswith(".sh") or key == "defaults.json":
+            data[key] = f"<sha256:{sha256(text.encode()).hexdigest()[:16]}>"
+    return {**manifest, "data": data}
+
+
+class _Dumper(yaml.SafeDumper):
+    """A YAML dumper that writes multi-line strings as literal blocks."""
+
+
+def _represent_string(dumper: yaml.SafeDumper, text: str) -> yaml.ScalarNode:
+    return dumper.represent_scalar("tag:yaml.org,2002:str", text, style="|" if "\n" in text else None)
+
+
+_Dumper.add_representer(str, _represent_string)

@@ -1,0 +1,24 @@
+# A cluster with persistence, TLS, a user-provided password and every scheduling key.
+valkey:kubernetes:
+  namespace: shop
+valkey:instances:
+  catalog:
+    architecture: cluster
+    shards: 1
+    allowFewShards: true
+    replicas: 2
+    config: {maxmemory-policy: noeviction, io-threads: 2}
+    resources:
+      requests: {cpu: "1", memory: 4Gi}
+      limits: {memory: 4Gi}
+    persistence: {size: 20Gi, storageClassName: fast, reclaimPolicy: Retain}
+    tls: {secretName: catalog-tls}
+    auth:
+      passwordSecret: {name: catalog-credentials, key: valkey}
+    agent: {log: json}
+    nodeSelector: {disk: ssd}
+    tolerations:
+      - {key: dedicated, value: valkey, effect: NoSchedule}
+    priorityClassName: databases
+    imagePullSecrets: [registry]
+    spreadPrimaries: true

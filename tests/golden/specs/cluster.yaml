@@ -1,0 +1,4 @@
+# A cluster with every default.
+valkey:instances:
+  sessions:
+    architecture: cluster

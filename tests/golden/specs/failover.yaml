@@ -1,0 +1,10 @@
+# A replication group with its own Sentinels, persistence and TLS.
+valkey:instances:
+  queue:
+    architecture: failover
+    persistence: {size: 5Gi}
+    tls: {secretName: queue-tls}
+    minReplicasToWrite: 1
+    sentinel:
+      downAfterMilliseconds: 2000
+      nodeSelector: {pool: system}

@@ -1,0 +1,28 @@
+"""The rendered Kubernetes objects match the files in tests/golden/manifests."""
+
+import difflib
+
+import pytest
+
+from tests.golden.render import AGENT_DIGEST, MANIFESTS, render, spec_names, stale_manifests
+from valkeyctl.lifecycle.bundle import agent_bundle
+
+
+@pytest.mark.parametrize("name", spec_names())
+def test_rendered_objects_match_the_golden_manifest(name: str) -> None:
+    path = MANIFESTS / name
+    expected, actual = path.read_text() if path.exists() else "", render(name)
+    if actual != expected:
+        diff = difflib.unified_diff(expected.splitlines(), actual.splitlines(), str(path), "rendered", lineterm="")
+        advice = "If this change is intended, run `make golden` and commit the result."
+        pytest.fail("\n".join([f"The objects rendered for {name} have changed.", *diff, advice]), pytrace=False)
+
+
+def test_every_golden_manifest_has_a_spec() -> None:
+    assert stale_manifests() == [], "run `make golden` to delete these files"
+
+
+def test_the_agent_digest_is_masked() -> None:
+    rendered = render("cluster.yaml")
+    assert AGENT_DIGEST in rendered
+    assert agent_bundle().digest[:8] not in rendered
