@@ -1,0 +1,1 @@
+"""Benchmarks of the product against kubectl and valkey-cli. See README.md."""

@@ -1,78 +1,77 @@
-"""What the policy pack costs a preview: `python -m bench.policy`.
+"""The time that the policy pack adds to a preview.
 
-Previews production's stack with one cluster of 16 shards and 2 replicas, not deployed, with the pack and without (the
-peer), one after the other in each run. Tells how long the pack takes to load, and what it adds once it is loaded.
+Each run previews the undeployed `prod` stack, reduced to one cluster of 16 shards with two replicas each, first without
+the pack and then with it. The time to load the pack and the time to evaluate its rules are reported separately.
 """
 
-import argparse
 import copy
-import json
-import statistics
-import tempfile
+import sys
 import time
-from dataclasses import asdict, dataclass
-from pathlib import Path
+from collections.abc import Sequence
+from dataclasses import dataclass
 
-from bench.record import save
+from bench.namespaces import temporary_sandbox
+from bench.record import argument_parser, print_sample, save
+from bench.table import Row, report
 from tests.e2e.deployment.test_policies_environments import Environment
 from tests.e2e.harness.kube import Kube
-from tests.e2e.harness.sandbox import Sandbox
+from tests.e2e.harness.program import Stack
 
-LOADS_IN_S, ADDS_S = 3.0, 1.0
-PACK = ("--policy-pack", "policies", "--policy-pack-config", "policies/profiles/prod.json")
+TARGET_LOAD_S, TARGET_EVALUATION_S = 3.0, 1.0
+PACK_OPTIONS = ("--policy-pack", "policies", "--policy-pack-config", "policies/profiles/prod.json")
 
 
 @dataclass(frozen=True)
 class Sample:
-    """Seconds of one run: a preview without the pack, one with it, and of that, until the pack was loaded."""
+    """The durations of both previews. `load_s` is the part of `with_pack_s` until the pack was loaded."""
 
-    bare_s: float
-    judged_s: float
+    without_pack_s: float
+    with_pack_s: float
     load_s: float
 
     @property
-    def added_s(self) -> float:
-        """What judging adds, loading apart."""
-        return self.judged_s - self.bare_s - self.load_s
+    def evaluation_s(self) -> float:
+        """The time that the pack adds after it has loaded. Noise can make it negative."""
+        return self.with_pack_s - self.without_pack_s - self.load_s
 
 
-def measure(environment: Environment) -> Sample:
-    """One run."""
-    bare = environment.stack.run("preview").seconds
+def measure(stack: Stack) -> Sample:
+    """Run one preview without the pack and one with it."""
+    without_pack_s = stack.run("preview").seconds
     started = time.monotonic()
-    running = environment.stack.start("preview", *PACK)
-    while "Loading policy packs...: done" not in running.output() and running.process.poll() is None:
+    preview = stack.start("preview", *PACK_OPTIONS)
+    while "Loading policy packs...: done" not in preview.output() and preview.process.poll() is None:
         time.sleep(0.02)
-    load = time.monotonic() - started
-    judged = environment.stack.finish(running).seconds
-    return Sample(round(bare, 2), round(judged, 2), round(load, 2))
+    load_s = time.monotonic() - started
+    with_pack_s = stack.finish(preview).seconds
+    return Sample(round(without_pack_s, 2), round(with_pack_s, 2), round(load_s, 2))
+
+
+def rows(samples: Sequence[Sample]) -> list[Row]:
+    """Summarize the samples against the targets."""
+    return [
+        Row("load the pack", "s", [sample.load_s for sample in samples], at_most=TARGET_LOAD_S),
+        Row("evaluate the rules", "s", [sample.evaluation_s for sample in samples], at_most=TARGET_EVALUATION_S),
+    ]
 
 
 def main() -> int:
-    """Measure, and say whether the bars are met. Exit code 1 when one is missed."""
-    parser = argparse.ArgumentParser(prog="python -m bench.policy", description=__doc__)
-    parser.add_argument("--runs", type=int, default=5)
-    parser.add_argument("--keep", action="store_true", help="keep the samples in bench/results/")
-    arguments = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="valkey-bench-") as folder:
-        sandbox = Sandbox(Kube(), Path(folder), "bench-policy")
-        try:
-            environment = Environment(sandbox, "prod")
-            config = copy.deepcopy(environment.config)
-            catalog = config["valkey:instances"]["catalog"]
-            config["valkey:instances"] = {"catalog": {**catalog, "shards": 16, "replicas": 2}}
-            environment.declare(config)
-            samples = [measure(environment) for _ in range(arguments.runs)]
-        finally:
-            sandbox.close()
-    for sample in samples:
-        print(json.dumps(asdict(sample)))
-    load, added = (statistics.median(values) for values in zip(*((s.load_s, s.added_s) for s in samples), strict=True))
-    print(f"median: loads in {load:.2f} s (bar {LOADS_IN_S}), adds {added:.2f} s (bar {ADDS_S})")
+    """Run the benchmark. Returns 1 if a target is missed."""
+    arguments = argument_parser("policy", __doc__, runs=5).parse_args()
+    samples: list[Sample] = []
+    with temporary_sandbox(Kube(), "policy") as sandbox:
+        environment = Environment(sandbox, "prod")
+        config = copy.deepcopy(environment.config)
+        catalog = config["valkey:instances"]["catalog"]
+        config["valkey:instances"] = {"catalog": {**catalog, "shards": 16, "replicas": 2}}
+        environment.declare(config)
+        for _ in range(arguments.runs):
+            samples.append(measure(environment.stack))
+            print_sample(samples[-1])
     if arguments.keep:
         save("policy", samples)
-    return int(load > LOADS_IN_S or added > ADDS_S)
+    return report(rows(samples))
 
 
 if __name__ == "__main__":
-    raise SystemExit(main())
+    sys.exit(main())

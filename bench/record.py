@@ -1,12 +1,12 @@
-"""What was measured is kept: one JSON file a measurement in `bench/results/`, with what it was measured on."""
+"""Command-line options and result files that all benchmarks share."""
 
-import itertools
+import argparse
 import json
 import os
 import platform
 import subprocess
+import sys
 import time
-import timeit
 from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
@@ -15,31 +15,63 @@ from typing import Any
 RESULTS = Path(__file__).parent / "results"
 
 
+def argument_parser(benchmark: str, description: str | None, *, runs: int = 3) -> argparse.ArgumentParser:
+    """Return a parser with the options `--runs` and `--keep`."""
+    parser = argparse.ArgumentParser(
+        prog=f"python -m bench.{benchmark}",
+        description=description,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("--runs", type=int, default=runs, help="number of repetitions (default: %(default)s)")
+    parser.add_argument("--keep", action="store_true", help=f"overwrite bench/results/{benchmark}.json")
+    return parser
+
+
+def parse_shapes(text: str) -> list[tuple[int, int]]:
+    """Parse a list such as `3x1,6x1` into (shards, replicas per shard) pairs."""
+    return [(int(shards), int(replicas)) for shards, replicas in (shape.split("x") for shape in text.split(","))]
+
+
 def core_ms() -> float:
-    """What a fixed piece of work takes a core now: a virtual machine may be half as fast as a minute ago."""
-    runs_s = timeit.repeat(lambda: sum(n & 1 for n in range(1_000_000)), timer=time.process_time, repeat=3, number=1)
-    return round(min(runs_s) * 1000, 1)
+    """Return the CPU time of a fixed loop in milliseconds, as the best of three attempts.
+
+    The speed of a virtual machine can halve for minutes, so samples record this value for comparison.
+    """
+    attempts: list[float] = []
+    for _ in range(3):
+        started = time.process_time()
+        sum(number & 1 for number in range(1_000_000))
+        attempts.append(time.process_time() - started)
+    return round(min(attempts) * 1000, 1)
 
 
-def save(name: str, samples: Sequence[Any], **more: object) -> None:
-    """Write the samples, dataclasses each, and whatever else belongs to them; later ones of a day are numbered."""
-    RESULTS.mkdir(exist_ok=True)
-    record = {
+def print_sample(sample: Any) -> None:
+    """Print a sample (a dataclass) as one line of JSON, so that it survives a failure later in the run."""
+    print(json.dumps(asdict(sample)), flush=True)
+
+
+def save(benchmark: str, samples: Sequence[Any], **extra: object) -> None:
+    """Overwrite `results/<benchmark>.json` with the samples (dataclasses) and the conditions of the run."""
+    result = {
         "date": time.strftime("%Y-%m-%d"),
         "revision": _revision(),
-        "machine": {"cores": os.cpu_count(), "kernel": platform.release(), "python": platform.python_version()},
-        **more,
+        "arguments": sys.argv[1:],
+        "machine": {
+            "cores": os.cpu_count(),
+            "kernel": platform.release(),
+            "python": platform.python_version(),
+            "load_average_5m": round(os.getloadavg()[1], 1),
+        },
+        **extra,
         "samples": [asdict(sample) for sample in samples],
     }
-    stem = f"{name}-{record['date']}"
-    paths = (RESULTS / (f"{stem}.json" if number == 1 else f"{stem}-{number}.json") for number in itertools.count(1))
-    path = next(one for one in paths if not one.exists())
-    path.write_text(json.dumps(record, indent=1) + "\n")
-    print(f"kept in {path}")
+    path = RESULTS / f"{benchmark}.json"
+    path.write_text(json.dumps(result, indent=1) + "\n")
+    print(f"saved {path}")
 
 
-def _revision() -> str:
-    """The commit that was measured, with a plus sign where files differ from it; "" outside of a checkout."""
+def _revision() -> str | None:
+    """Return the current commit, with `+` appended if tracked files are modified, or None outside a Git checkout."""
     command = ["git", "describe", "--always", "--dirty=+", "--exclude=*"]
     done = subprocess.run(command, cwd=RESULTS.parent, capture_output=True, text=True, check=False)
-    return done.stdout.strip()
+    return done.stdout.strip() or None

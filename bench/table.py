@@ -1,4 +1,4 @@
-"""The table at the end of a measurement: minimum / median / maximum of us and of the peer, and the bars."""
+"""The summary table of a benchmark: minimum, median and maximum of the product and the baseline, and the targets."""
 
 import statistics
 from collections.abc import Sequence
@@ -7,57 +7,59 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Row:
-    """One thing that was measured, run by run; `peer` has the values of the same runs, where there is a peer.
+    """One metric, with one value per run.
 
-    The bars: `most`, what our median may be at most (with `worst` our largest value), and `times`, by how much our
-    value divides the peer's at least, in the median of the runs.
+    `baseline` holds the baseline's values from the same runs, or nothing if there is no baseline. `at_most` is the
+    target for the median of `ours`, or for its maximum if `every_run` is set. `min_speedup` is the target for `ratio`.
     """
 
     name: str
     unit: str
     ours: Sequence[float]
-    peer: Sequence[float] = ()
-    most: float | None = None
-    worst: bool = False
-    times: float | None = None
+    baseline: Sequence[float] = ()
+    at_most: float | None = None
+    every_run: bool = False
+    min_speedup: float | None = None
 
     @property
     def ratio(self) -> float | None:
-        """The peer's value divided by ours, in the median of the runs; None where there is nothing to divide."""
-        pairs = list(zip(self.peer, self.ours, strict=True)) if self.peer else []
-        if not pairs or not all(ours for _, ours in pairs):
+        """The median over all runs of baseline / ours. None if there is no baseline or one of our values is zero."""
+        if not self.baseline or not all(self.ours):
             return None
-        return statistics.median(peer / ours for peer, ours in pairs)
+        return statistics.median(baseline / ours for baseline, ours in zip(self.baseline, self.ours, strict=True))
 
     @property
-    def bar(self) -> str:
-        """The bars in words; "" without any."""
-        told = [f"≤ {self.most:g} {self.unit}".rstrip()] if self.most is not None else []
-        told += [f"≥ {self.times:.3g} times"] if self.times is not None else []
-        return ", ".join(told)
+    def target(self) -> str:
+        """The targets as text, or an empty string if there are none."""
+        parts: list[str] = []
+        if self.at_most is not None:
+            parts.append(f"≤ {self.at_most:g} {self.unit}".rstrip() + (" in every run" if self.every_run else ""))
+        if self.min_speedup is not None:
+            parts.append(f"≥ {self.min_speedup:.3g} times faster")
+        return ", ".join(parts)
 
     @property
     def missed(self) -> bool:
-        """Whether a bar is missed."""
-        value = max(self.ours) if self.worst else statistics.median(self.ours)
-        slow = self.times is not None and (self.ratio is None or self.ratio < self.times)
-        return slow or (self.most is not None and value > self.most)
+        """Whether a target is missed."""
+        value = max(self.ours) if self.every_run else statistics.median(self.ours)
+        too_slow = self.min_speedup is not None and (self.ratio is None or self.ratio < self.min_speedup)
+        return too_slow or (self.at_most is not None and value > self.at_most)
 
 
-def show(rows: Sequence[Row]) -> bool:
-    """Print the table; returns whether any bar is missed."""
+def report(rows: Sequence[Row]) -> int:
+    """Print the table and return the benchmark's exit code: 1 if a target is missed, otherwise 0."""
     width = max(len(row.name) for row in rows) + 2
-    print(f"{'':<{width}}{'ours':>26}{'peer':>26}{'peer / ours':>13}  bar")
+    print(f"{'':<{width}}{'ours':>32}{'baseline':>32}{'baseline / ours':>17}  target")
     for row in rows:
         ratio = f"{row.ratio:.2f}" if row.ratio is not None else ""
-        judged = f"{row.bar}: missed" if row.missed else row.bar
-        columns = f"{spread(row.ours, row.unit):>26}{spread(row.peer, row.unit):>26}{ratio:>13}"
-        print(f"{row.name:<{width}}{columns}  {judged}".rstrip())
-    return any(row.missed for row in rows)
+        target = f"{row.target}: MISSED" if row.missed else row.target
+        columns = f"{_spread(row.ours, row.unit):>32}{_spread(row.baseline, row.unit):>32}{ratio:>17}"
+        print(f"{row.name:<{width}}{columns}  {target}".rstrip())
+    return int(any(row.missed for row in rows))
 
 
-def spread(values: Sequence[float], unit: str) -> str:
-    """Minimum / median / maximum; "" of nothing."""
+def _spread(values: Sequence[float], unit: str) -> str:
+    """Format the values as `minimum / median / maximum unit`."""
     if not values:
         return ""
     digits = 0 if all(value == int(value) for value in values) else 2 if max(values) < 10 else 1

@@ -1,0 +1,1 @@
+"""Baselines: the operations of `pulumi up`, scripted with kubectl and valkey-cli."""
