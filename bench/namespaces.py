@@ -1,11 +1,12 @@
 """Temporary namespaces for the benchmarks that run on the local Kubernetes cluster."""
 
 import tempfile
+import time
 from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox
 
 DELETION_TIMEOUT_S = 120
@@ -42,5 +43,13 @@ def pod_uids(kube: Kube, namespace: str) -> dict[str, str]:
 
 
 def _wait_for_deletion(kube: Kube, namespace: str) -> None:
-    """Wait until the namespace is gone, so that its terminating Pods do not slow down the next measurement."""
-    eventually(f"{namespace} is deleted", lambda: kube.namespace(namespace) is None, timeout_s=DELETION_TIMEOUT_S)
+    """Wait until the namespace is gone, so that its terminating Pods do not slow down the next measurement.
+
+    A timeout only prints a warning, because an error would discard the samples measured so far.
+    """
+    deadline = time.monotonic() + DELETION_TIMEOUT_S
+    while kube.namespace(namespace) is not None:
+        if time.monotonic() > deadline:
+            print(f"warning: namespace {namespace} is still terminating after {DELETION_TIMEOUT_S} s", flush=True)
+            return
+        time.sleep(0.5)
