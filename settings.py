@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import Annotated, Any, Literal, cast
 
 import pulumi
-from pulumi.runtime.config import CONFIG, get_config_env, is_config_secret
 from pydantic import AfterValidator, Field, ValidationError
 
 from components.architectures import OF_ONE_INSTANCE, AnyInstance, Instance, InstanceArgs, placed, with_defaults
@@ -27,11 +26,9 @@ from components.rules import secret_problem
 from components.sentinel_sharing import referred, sentinel_problems, watched_by
 from valkeyctl.kube.kubeconfig import is_contents
 from valkeyctl.lifecycle import Connection
+from valkeyctl.lifecycle.pulumi_compat import EXIT_ERROR_LOGGED, read_stack_config
 
 PROJECT = "valkey"
-#: Exit code by which a program tells Pulumi that a person has been told what is wrong. With any other, or an exception,
-#: Pulumi adds that an unhandled error occurred.
-ALREADY_TOLD = 32
 
 
 def _name(value: str) -> str:
@@ -128,14 +125,12 @@ class Settings:
 
 def load() -> Settings:
     """Read the stack config. When it is wrong, tells so and ends the program, without a traceback."""
-    values = {**get_config_env(), **CONFIG.get()}
-    secret = frozenset(key for key in values if is_config_secret(key))
-    problems, settings = parse(values, secret)
+    problems, settings = parse(*read_stack_config())
     if settings is None:
         count = "an error" if len(problems) == 1 else f"{len(problems)} errors"
         lines = "\n".join(f"  {problem}" for problem in problems)
         pulumi.log.error(f"the stack config has {count}:\n{lines}")
-        raise SystemExit(ALREADY_TOLD)
+        raise SystemExit(EXIT_ERROR_LOGGED)
     return settings
 
 

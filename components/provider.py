@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -11,9 +10,9 @@ from typing import Any
 
 import pulumi
 import pulumi_kubernetes as kubernetes
-from pulumi.runtime import invoke_async
 
 from valkeyctl.lifecycle import Connection
+from valkeyctl.lifecycle.pulumi_compat import ProviderInputs
 
 #: Constant, so that nothing is ever replaced because a kubeconfig changed: a renewed certificate, another file, a
 #: context that is pinned at last. A stack doesn't move to another cluster; that is a new stack.
@@ -86,11 +85,11 @@ def access_of(component: pulumi.ComponentResource, name: str, connection: Connec
     if not isinstance(given, kubernetes.Provider):
         # One that isn't of this program (a reference from another language) can't be read.
         return Access(given, given, connection or Connection(), cluster_identifier=None)
-    arguments = _Arguments(given)
-    twin, identifier = _twin(given, arguments, f"{name}-kubernetes", below), _identifier_of(arguments)
+    inputs = ProviderInputs(given)
+    twin, identifier = _twin(inputs, f"{name}-kubernetes", below), _identifier_of(inputs)
     if connection is not None:
         return Access(given, twin, connection, cluster_identifier=identifier)
-    return Access(given, twin, _connection_of(given), given.id, identifier)
+    return Access(given, twin, _connection_of(inputs), given.id, identifier)
 
 
 def below(
@@ -121,13 +120,10 @@ def _behaviour() -> dict[str, Any]:
     }
 
 
-def _twin(
-    given: kubernetes.Provider, arguments: _Arguments, name: str, opts: pulumi.ResourceOptions
-) -> kubernetes.Provider:
-    known: Mapping[str, Any] = vars(given)
-    texts = {field: _stated(known[field]) for field in _TEXTS if field in known}
+def _twin(inputs: ProviderInputs, name: str, opts: pulumi.ResourceOptions) -> kubernetes.Provider:
+    texts = {field: inputs.from_attribute(field) for field in _TEXTS}
     encoded = {
-        field: arguments.of(its_name).apply(partial(_decoded, otherwise=otherwise))
+        field: inputs.from_engine(its_name).apply(partial(_decoded, otherwise=otherwise))
         for field, (its_name, otherwise) in _ENCODED.items()
     }
     all_of_them: dict[str, Any] = {**_behaviour(), **texts, **encoded}
@@ -141,18 +137,16 @@ def _of_stack_config() -> Connection:
     return Connection(context=config.get("context"), kubeconfig=config.get_secret("kubeconfig"))
 
 
-def _connection_of(given: kubernetes.Provider) -> Connection:
-    known: Mapping[str, Any] = vars(given)
-
+def _connection_of(inputs: ProviderInputs) -> Connection:
     def stated(field: str) -> Any:
-        return _stated(known[field]).apply(_or_none) if field in known else None
+        return inputs.from_attribute(field).apply(_or_none)
 
-    followed = _stated(known["cluster"]).apply(partial(_refuse, "cluster"))
+    followed = inputs.from_attribute("cluster").apply(partial(_refuse, "cluster"))
     context = pulumi.Output.all(stated("context"), followed).apply(lambda both: both[0])
     return Connection(context=context, kubeconfig=stated("kubeconfig"))
 
 
-def _identifier_of(arguments: _Arguments) -> pulumi.Output[str | None]:
+def _identifier_of(inputs: ProviderInputs) -> pulumi.Output[str | None]:
     """Its `cluster_identifier`. Raises pulumi.RunError where it can't make an instance."""
 
     def identifier(told: Sequence[Any]) -> str | None:
@@ -162,51 +156,12 @@ def _identifier_of(arguments: _Arguments) -> pulumi.Output[str | None]:
         return identifier or None
 
     names = ("clusterIdentifier", "enableServerSideApply", "renderYamlToDirectory")
-    return pulumi.Output.all(*map(arguments.of, names)).apply(identifier)
-
-
-class _Arguments:
-    """A provider's arguments as the engine has them: the SDK keeps no value of those whose names are several words."""
-
-    def __init__(self, given: kubernetes.Provider) -> None:
-        self._given = given
-        self._all = asyncio.ensure_future(self._read())
-
-    def of(self, name: str) -> pulumi.Output[Any]:
-        """One of them, by its name in the engine; None where the program gave none. None of them may be a secret."""
-
-        async def value() -> Any:
-            return (await self._all).get(name)
-
-        async def is_known() -> bool:
-            return not pulumi.contains_unknowns(await value())
-
-        return pulumi.Output(self._given.urn.resources(), value(), is_known())
-
-    async def _read(self) -> Mapping[str, Any]:
-        told = await invoke_async("pulumi:pulumi:getResource", {"urn": await self._given.urn.future()})
-        return told["state"]
+    return pulumi.Output.all(*map(inputs.from_engine, names)).apply(identifier)
 
 
 def _refuse(key: str, value: str | None) -> None:
     if value:
         raise pulumi.RunError(f"a Kubernetes provider with `{key}` can't make a Valkey instance: {_REFUSED[key]}")
-
-
-def _stated(argument: pulumi.Output[Any]) -> pulumi.Output[Any]:
-    """A provider's argument as the program gave it, None where it gave none.
-
-    In a preview the SDK takes an argument that was not given for one that is not known yet, which would make everything
-    that follows from it unknown. The two can be told apart: the latter's value is a mark of its own.
-    """
-
-    async def value() -> Any:
-        return await argument.future(with_unknowns=True)
-
-    async def is_known() -> bool:
-        return not pulumi.contains_unknowns(await value())
-
-    return pulumi.Output(argument.resources(), value(), is_known(), argument.is_secret())
 
 
 def _decoded(value: Any, otherwise: Any) -> Any:

@@ -16,8 +16,8 @@ from valkeyctl.kube.events import Recorder
 from valkeyctl.kube.pods import PodFacts
 from valkeyctl.kube.status import Declared, InstanceStatus, write_status
 from valkeyctl.kube.trouble import advice, trouble, with_pods
-from valkeyctl.lifecycle.engine import Engine
 from valkeyctl.lifecycle.props import Place
+from valkeyctl.lifecycle.pulumi_compat import Engine
 
 #: What stands in the line of a step that a person wants to be shouted at.
 SHOUTED = ("TAKE OVER", "ARE DROPPED")

@@ -11,9 +11,9 @@ from pulumi import dynamic
 
 from valkeyctl.lifecycle.changes import owners
 from valkeyctl.lifecycle.connection import Connection, options
-from valkeyctl.lifecycle.engine import engine
 from valkeyctl.lifecycle.props import CONNECTION_KEYS, changed, place_of
 from valkeyctl.lifecycle.provider import WRITE_PATIENCE_S, Props, Provider
+from valkeyctl.lifecycle.pulumi_compat import engine
 
 if TYPE_CHECKING:
     from valkeyctl.kube.access import Object

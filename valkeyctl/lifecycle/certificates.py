@@ -9,8 +9,8 @@ from valkeyctl.dataplane.report import few
 from valkeyctl.kube.errors import SecretMissing
 from valkeyctl.kube.secrets import read_certificates
 from valkeyctl.lifecycle.changes import ChangeRefused
-from valkeyctl.lifecycle.engine import Engine
 from valkeyctl.lifecycle.props import Place, Props
+from valkeyctl.lifecycle.pulumi_compat import Engine
 from valkeyctl.lifecycle.session import api_of
 
 WHERE = "tls.secretName"

@@ -9,10 +9,10 @@ import pulumi
 from pulumi import dynamic
 
 from valkeyctl.lifecycle.connection import Connection, options
-from valkeyctl.lifecycle.engine import engine
 from valkeyctl.lifecycle.foretold import foretell_sentinels, foretell_settings
 from valkeyctl.lifecycle.props import changed, is_unknown
 from valkeyctl.lifecycle.provider import Props, Provider
+from valkeyctl.lifecycle.pulumi_compat import engine
 
 if TYPE_CHECKING:
     from valkeyctl.lifecycle.sight import Sight

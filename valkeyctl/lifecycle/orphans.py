@@ -15,9 +15,9 @@ from valkeyctl.kube.labels import sentinel_set_name, status_name
 from valkeyctl.kube.orphans import Orphan, find_orphans
 from valkeyctl.kube.ownership import owner_of
 from valkeyctl.lifecycle.changes import ChangeRefused, owners
-from valkeyctl.lifecycle.engine import engine
 from valkeyctl.lifecycle.prepare_props import has_servers, objects_of, sentinels_of
 from valkeyctl.lifecycle.props import Props, place_of
+from valkeyctl.lifecycle.pulumi_compat import engine
 from valkeyctl.lifecycle.session import api_of
 
 

@@ -22,9 +22,9 @@ from valkeyctl.kube.pods import pod_facts
 from valkeyctl.kube.status import Declared, InstanceStatus, read_status, write_status
 from valkeyctl.kube.trouble import trouble, with_pods
 from valkeyctl.lifecycle.account import ConvergeFailed
-from valkeyctl.lifecycle.engine import Engine
 from valkeyctl.lifecycle.look import Seen, is_told, place_outputs
 from valkeyctl.lifecycle.props import Declaration, Place
+from valkeyctl.lifecycle.pulumi_compat import Engine
 from valkeyctl.lifecycle.run import PATIENCE_S
 from valkeyctl.lifecycle.session import api_of, declared, for_agents, hold_for_up
 from valkeyctl.lifecycle.sight import Sight, short, unreachable

@@ -23,10 +23,10 @@ from valkeyctl.kube.directory import Directory
 from valkeyctl.kube.pods import pod_facts
 from valkeyctl.kube.status import read_status, write_status
 from valkeyctl.lifecycle.agents_word import read_told, tell_paused
-from valkeyctl.lifecycle.engine import Engine
 from valkeyctl.lifecycle.pod_labels import put_back_labels
 from valkeyctl.lifecycle.present import Present, present, sizes_of
 from valkeyctl.lifecycle.props import Place
+from valkeyctl.lifecycle.pulumi_compat import Engine
 from valkeyctl.lifecycle.session import api_of, hold_for_up
 
 WHOLE_S = 60.0

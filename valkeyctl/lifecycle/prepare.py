@@ -14,10 +14,10 @@ from pulumi import dynamic
 
 from valkeyctl.lifecycle.changes import owners, refuse_move
 from valkeyctl.lifecycle.connection import Connection, options
-from valkeyctl.lifecycle.engine import engine, requested_urn
 from valkeyctl.lifecycle.foretold import foretell
 from valkeyctl.lifecycle.props import CONNECTION_KEYS, changed, is_unknown, place_of
 from valkeyctl.lifecycle.provider import Props, Provider, urns
+from valkeyctl.lifecycle.pulumi_compat import engine, requested_urn
 from valkeyctl.lifecycle.replaced_provider import refuse_replaced_provider
 
 #: What a change of is an update: the objects are looked at once more, or something is done before they are written.

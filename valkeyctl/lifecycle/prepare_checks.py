@@ -30,7 +30,6 @@ from valkeyctl.lifecycle.changes import (
     refuse_storage_change,
     refuse_unsafe,
 )
-from valkeyctl.lifecycle.engine import engine, requested_urn
 from valkeyctl.lifecycle.first_up import refuse_what_stands
 from valkeyctl.lifecycle.kinds import refuse_another_kind
 from valkeyctl.lifecycle.languages import ITS_SENTINELS, SENTINELS, SERVERS, refuse_other_language
@@ -46,6 +45,7 @@ from valkeyctl.lifecycle.prepare_props import (
 from valkeyctl.lifecycle.present import refuse_downgrade, refuse_other_password
 from valkeyctl.lifecycle.props import Place, Props, is_unknown, place_of
 from valkeyctl.lifecycle.provider import urns
+from valkeyctl.lifecycle.pulumi_compat import engine, requested_urn
 from valkeyctl.lifecycle.session import api_of
 from valkeyctl.lifecycle.storage_classes import missing_classes
 from valkeyctl.lifecycle.volumes import as_volumes_have_it, refuse_other_than_there, refuse_without_last_primaries

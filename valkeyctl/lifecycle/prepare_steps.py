@@ -17,7 +17,6 @@ from valkeyctl.kube.ownership import Wanted
 from valkeyctl.kube.remembered import recall
 from valkeyctl.kube.status import ensure_status, read_status
 from valkeyctl.lifecycle import retreat
-from valkeyctl.lifecycle.engine import engine
 from valkeyctl.lifecycle.pausing import Pausing, pause, to_do, wake
 from valkeyctl.lifecycle.prepare_props import (
     architecture_of,
@@ -29,6 +28,7 @@ from valkeyctl.lifecycle.prepare_props import (
 )
 from valkeyctl.lifecycle.props import Props, changed, layout_of, place_of
 from valkeyctl.lifecycle.provider import WRITE_PATIENCE_S
+from valkeyctl.lifecycle.pulumi_compat import engine
 from valkeyctl.lifecycle.rehearsal import Declared, rehearse
 from valkeyctl.lifecycle.retreat import Retreating
 from valkeyctl.lifecycle.session import api_of

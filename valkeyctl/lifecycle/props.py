@@ -6,10 +6,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from pulumi.runtime import rpc
-
 from valkeyctl.dataplane import Layout, Migration, parse_layout
 from valkeyctl.dataplane.errors import InvalidSlots
+from valkeyctl.lifecycle.pulumi_compat import UNKNOWN
 
 Props = Mapping[str, Any]
 
@@ -20,7 +19,7 @@ def is_unknown(value: object) -> bool:
         return any(is_unknown(v) for v in value.values())  # pyright: ignore[reportUnknownVariableType]
     if isinstance(value, list | tuple):
         return any(is_unknown(v) for v in value)  # pyright: ignore[reportUnknownVariableType]
-    return isinstance(value, str) and value == rpc.UNKNOWN
+    return isinstance(value, str) and value == UNKNOWN
 
 
 def changed(olds: Props, news: Props, keys: Iterable[str]) -> list[str]:

@@ -1,8 +1,8 @@
-"""What all our dynamic providers have in common.
+"""Base class of all dynamic providers.
 
-Facts about Pulumi that shape them: an instance is pickled by reference to its class, so it has no state and the class's
-path is permanent; `check` gets the old inputs, `diff`, `update` and `delete` the old outputs; numbers come as floats;
-what is not known yet at preview comes as an object, and subclasses get rpc.UNKNOWN; many methods run at once.
+Pulumi behavior that shapes it: a provider is pickled by reference to its class, so it has no state and its import path
+is permanent. `check` receives the old inputs; `diff`, `update` and `delete` receive the old outputs. Numbers arrive as
+floats. Methods run concurrently. Subclasses see a value that is unknown during a preview as `pulumi_compat.UNKNOWN`.
 """
 
 from __future__ import annotations
@@ -10,68 +10,72 @@ from __future__ import annotations
 from typing import Any
 
 from pulumi import dynamic
-from pulumi.output import Unknown
-from pulumi.runtime import rpc
 
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.lifecycle.ending import end_quickly
-from valkeyctl.lifecycle.engine import engine, requested_urn
-from valkeyctl.lifecycle.rendering import render_plainly
-from valkeyctl.lifecycle.serving import serve_many
+from valkeyctl.lifecycle.pulumi_compat import (
+    PulumiCompatError,
+    engine,
+    plain_props,
+    requested_urn,
+    start_provider_process,
+)
 from valkeyctl.lifecycle.urns import Urns
 from valkeyctl.lifecycle.ways import Ways
 
 Props = dict[str, Any]
-#: How long an API server that does not answer is put up with before a write gives up.
+#: How long a write is retried while the API server does not respond.
 WRITE_PATIENCE_S = 10.0
 
-render_plainly()
-serve_many()
-end_quickly()
-engine()  # Made here, under the lock of the import, so that all methods share one.
 ways, urns = Ways(), Urns()
 
 
 class Provider(dynamic.ResourceProvider):
-    """Base of the providers: subclasses fill in the methods that end in `_it`, whose meaning is Pulumi's."""
+    """Base provider. Subclasses implement the methods that end in `_it`, which have Pulumi's semantics."""
 
-    # The pickle is nothing but a class name, so hiding it would only add noise to every diff.
+    # The pickle holds only a class name, so making it secret would only add noise to every diff.
     serialize_as_secret_always: bool = False
-    #: Whether there is one for each instance: then Pulumi may know it by one URN only.
+    #: Whether an instance has exactly one such resource. If so, it must not exist under two URNs.
     one_per_instance: bool = False
 
-    # --- what subclasses say -----------------------------------------------------------------------------------------
+    # --- Implemented by subclasses -----------------------------------------------------------------------------------
 
     def check_it(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
-        """The inputs to go on with. Runs at preview too. Errors are shown as a problem of the resource."""
+        """Validate the inputs and return those to use. Also runs in a preview. A ValkeyctlError fails the check."""
         return news
 
     def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
-        """Whether an update is needed."""
+        """Return whether the resource needs an update or a replacement."""
         raise NotImplementedError
 
     def create_it(self, props: Props) -> dynamic.CreateResult:
-        """Makes it so; adopts what already is."""
+        """Create the resource, adopting objects that already exist."""
         raise NotImplementedError
 
     def read_it(self, id_: str, props: Props) -> dynamic.ReadResult:
-        """What it is now. Never raises for what cannot be reached: a raising `read` makes `destroy` fail."""
+        """Return the observed state. Must not raise if it is unreachable, because that would make `destroy` fail."""
         return dynamic.ReadResult(id_, props)
 
     def update_it(self, olds: Props, news: Props) -> Props:
-        """Makes it so, and returns the outputs."""
+        """Update the resource and return its outputs."""
         raise NotImplementedError
 
     def delete_it(self, props: Props) -> None:
-        """Takes it away; what is gone already is fine."""
+        """Delete the resource. Must succeed if it is already gone."""
 
-    # --- what Pulumi calls -------------------------------------------------------------------------------------------
+    # --- Called by Pulumi --------------------------------------------------------------------------------------------
+
+    def configure(self, req: dynamic.ConfigureRequest) -> None:  # noqa: ARG002
+        """Set up and check the provider process. Pulumi calls this before any other method, and only in that process.
+
+        Raises PulumiCompatError if the installed SDK is unsafe to use.
+        """
+        start_provider_process()
 
     def check(self, _olds: Props, news: Props) -> dynamic.CheckResult:
-        """See check_it."""
+        """Record that the program declares the resource, then call `check_it`."""
         with engine().working():
             engine().declared()
-            olds, news = _own(_olds), _own(news)
+            olds, news = plain_props(_olds), plain_props(news)
             try:
                 ways.declares(olds, news)
                 urns.declares(type(self).__name__, requested_urn(), olds, news)
@@ -80,47 +84,44 @@ class Provider(dynamic.ResourceProvider):
                 return dynamic.CheckResult(news, [dynamic.CheckFailure("", str(error))])
 
     def diff(self, _id: str, _olds: Props, _news: Props) -> dynamic.DiffResult:
-        """See diff_it."""
+        """Call `diff_it`."""
         with engine().working(), engine().comparing():
-            return self.diff_it(_own(_olds), _own(_news))
+            return self.diff_it(plain_props(_olds), plain_props(_news))
 
     def create(self, props: Props) -> dynamic.CreateResult:
-        """See create_it."""
+        """Call `create_it`."""
         with engine().working():
-            return self.create_it(_own(props))
+            return self.create_it(plain_props(props))
 
     def read(self, id_: str, props: Props) -> dynamic.ReadResult:
-        """See read_it."""
+        """Record that the resource is in Pulumi's state, then call `read_it`."""
         with engine().working():
             engine().refreshed()
             if self.one_per_instance:
                 urns.reads(type(self).__name__, requested_urn(), props)
-            return self.read_it(id_, _own(props))
+            return self.read_it(id_, plain_props(props))
 
     def update(self, _id: str, _olds: Props, _news: Props) -> dynamic.UpdateResult:
-        """See update_it."""
+        """Call `update_it`."""
         with engine().working():
-            return dynamic.UpdateResult(self.update_it(_own(_olds), _own(_news)))
+            return dynamic.UpdateResult(self.update_it(plain_props(_olds), plain_props(_news)))
 
     def delete(self, _id: str, _props: Props) -> None:
-        """See delete_it. What is replaced by itself has its objects still."""
+        """Call `delete_it`, unless a replacement of the resource has adopted the same objects (ADR 28).
+
+        Raises PulumiCompatError if the URN is unknown, and ChangeRefused if the program may still declare the objects.
+        """
         with engine().working():
-            kind, urn, props = type(self).__name__, requested_urn(), ways.with_newest(_own(_props))
+            kind, urn = type(self).__name__, requested_urn()
+            if not urn:
+                raise PulumiCompatError(
+                    f"refusing to delete {_id}: its objects may belong to a replacement that is in use",
+                    "the URN of the resource cannot be determined from Pulumi's request",
+                )
+            props = ways.with_newest(plain_props(_props))
             if urns.is_replaced_by_itself(kind, urn, props):
                 return
+            urns.refuse_ambiguous_replacement(kind, urn, props)
             if self.one_per_instance:
                 urns.refuse_deletion(kind, urn, props)
             self.delete_it(props)
-
-
-def _own(props: Props) -> Props:
-    """The props without Pulumi's reserved one, which its server adds again; what isn't known yet as rpc.UNKNOWN."""
-    return {key: _marked(value) for key, value in props.items() if key != "__provider"}
-
-
-def _marked(value: Any) -> Any:
-    if isinstance(value, Unknown):
-        return rpc.UNKNOWN
-    if isinstance(value, dict):
-        return {key: _marked(part) for key, part in value.items()}  # pyright: ignore[reportUnknownVariableType]
-    return [_marked(part) for part in value] if isinstance(value, list) else value  # pyright: ignore[reportUnknownVariableType]

@@ -22,8 +22,8 @@ from valkeyctl.kube.directory import Directory
 from valkeyctl.kube.forward import dialer_for
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.trial import Trial, start_once
-from valkeyctl.lifecycle.engine import Engine
 from valkeyctl.lifecycle.props import Place
+from valkeyctl.lifecycle.pulumi_compat import Engine
 from valkeyctl.lifecycle.session import api_of
 
 TIMEOUT_S = 2.0

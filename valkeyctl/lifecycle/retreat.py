@@ -11,9 +11,9 @@ from valkeyctl.dataplane.errors import Blocked, DeadlineExceeded, ValkeyctlError
 from valkeyctl.dataplane.plan_roles import leaving_primaries, plan_retreat
 from valkeyctl.kube.directory import Directory
 from valkeyctl.kube.status import read_status
-from valkeyctl.lifecycle.engine import Engine
 from valkeyctl.lifecycle.present import present, sizes_of
 from valkeyctl.lifecycle.props import Place
+from valkeyctl.lifecycle.pulumi_compat import Engine
 from valkeyctl.lifecycle.rollout import ONE_MORE_S
 from valkeyctl.lifecycle.session import api_of, hold_for_up
 

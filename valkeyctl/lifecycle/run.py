@@ -37,11 +37,11 @@ from valkeyctl.kube.pods import PodFacts, pod_facts
 from valkeyctl.kube.status import read_status
 from valkeyctl.kube.trouble import pod_conditions
 from valkeyctl.lifecycle.account import Account
-from valkeyctl.lifecycle.engine import Engine
 from valkeyctl.lifecycle.look import keys_that_fit, outputs_of
 from valkeyctl.lifecycle.pod_labels import put_back_labels
 from valkeyctl.lifecycle.pod_watch import PodWatch
 from valkeyctl.lifecycle.props import Declaration
+from valkeyctl.lifecycle.pulumi_compat import Engine
 from valkeyctl.lifecycle.replacing import Hands, Replacing
 from valkeyctl.lifecycle.roll_steps import states
 from valkeyctl.lifecycle.rolling import Terms, at_risk

@@ -16,10 +16,10 @@ from valkeyctl.kube.pods import PodFacts, sentinel_facts
 from valkeyctl.kube.sentinel_directory import SentinelDirectory
 from valkeyctl.kube.trouble import advice, trouble, with_pods
 from valkeyctl.lifecycle.account import MORE_TIME
-from valkeyctl.lifecycle.engine import Engine
 from valkeyctl.lifecycle.patience import Patience
 from valkeyctl.lifecycle.pod_labels import put_back_labels
 from valkeyctl.lifecycle.props import Place, Props, place_of
+from valkeyctl.lifecycle.pulumi_compat import Engine
 from valkeyctl.lifecycle.refusals import Refusals
 from valkeyctl.lifecycle.replacing import is_observed
 from valkeyctl.lifecycle.roll_steps import Finished, PodState, Replace, states

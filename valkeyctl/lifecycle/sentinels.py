@@ -9,9 +9,9 @@ import pulumi
 from pulumi import dynamic
 
 from valkeyctl.lifecycle.connection import Connection, options
-from valkeyctl.lifecycle.engine import engine
 from valkeyctl.lifecycle.props import CONNECTION_KEYS, changed, is_unknown
 from valkeyctl.lifecycle.provider import Props, Provider
+from valkeyctl.lifecycle.pulumi_compat import engine
 
 #: What a change of is an update that has something to do.
 DECLARED_KEYS = (

@@ -14,8 +14,8 @@ from valkeyctl.kube.declared import DeclaredState
 from valkeyctl.kube.directory import Directory
 from valkeyctl.kube.lease import Lease, hold
 from valkeyctl.kube.status import Declared
-from valkeyctl.lifecycle.engine import Engine
 from valkeyctl.lifecycle.props import Declaration, Place
+from valkeyctl.lifecycle.pulumi_compat import Engine
 
 
 @functools.cache

@@ -14,9 +14,9 @@ from valkeyctl.dataplane.errors import Blocked
 from valkeyctl.dataplane.room_check import RoomCheck
 from valkeyctl.kube.directory import Directory
 from valkeyctl.kube.status import read_status
-from valkeyctl.lifecycle.engine import Engine
 from valkeyctl.lifecycle.present import present
 from valkeyctl.lifecycle.props import Place
+from valkeyctl.lifecycle.pulumi_compat import Engine
 from valkeyctl.lifecycle.session import api_of
 
 

@@ -14,11 +14,11 @@ from pulumi import dynamic
 from valkeyctl.dataplane.slots import EMPTY
 from valkeyctl.lifecycle.changes import DECLARED_KEYS, ROLLING_KEYS, planned_inputs
 from valkeyctl.lifecycle.connection import Connection, options
-from valkeyctl.lifecycle.engine import engine, requested_urn
 from valkeyctl.lifecycle.foretold import foretell_settings
 from valkeyctl.lifecycle.moves import has_more_memory, planned_moves, told_moves, told_room, told_strays
 from valkeyctl.lifecycle.props import changed, declaration_of, is_unknown, place_of
 from valkeyctl.lifecycle.provider import Props, Provider
+from valkeyctl.lifecycle.pulumi_compat import engine, requested_urn
 
 if TYPE_CHECKING:
     from valkeyctl.dataplane import SlotSet

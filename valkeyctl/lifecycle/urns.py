@@ -1,8 +1,9 @@
-"""Under which URNs one run of Pulumi has read and declared what stands for an instance, or for an object of it.
+"""Guard against deleting Kubernetes objects that the current Pulumi run still declares (ADR 28).
 
-Under two of them Pulumi would make an instance anew, which takes up every object as it is, and then delete the former
-one with the same objects. Under one it does the same where somebody has a resource replaced (`pulumi up --replace`,
-`pulumi state taint`). A deletion gets no word of what the program declares now; this process knows it.
+Our resources have fixed object names, and a create adopts existing objects. Pulumi can therefore create a resource and
+then delete its predecessor, which names the same objects: under two URNs when a component moves to another parent, and
+under one URN with `pulumi up --replace` or `pulumi state taint`. A delete request does not say what the program
+declares, so the provider process records the `read` and `check` requests that it has served.
 """
 
 from __future__ import annotations
@@ -11,74 +12,98 @@ from valkeyctl.lifecycle.changes import ChangeRefused
 from valkeyctl.lifecycle.props import Props, is_unknown
 from valkeyctl.lifecycle.ways import server_of, way_of
 
-_Thing = tuple[str, ...]
-#: What names a thing in its namespace: the first of these that its resource has. An instance's outputs have a Secret.
-_NAMES = ("instance", "set_name", "config_map", "secret_name")
+#: Provider class, API server address and object names: what a resource manages, whatever its URN.
+_Identity = tuple[str, ...]
+#: The first of these properties names a resource in its namespace. The order matters: an instance also has a Secret.
+_NAME_KEYS = ("instance", "set_name", "config_map", "secret_name")
 
 
 class Urns:
-    """Those of one run."""
+    """The URNs under which this provider process has seen each resource read and declared."""
 
     def __init__(self) -> None:
-        self._read: dict[_Thing, str] = {}
-        self._declared: dict[_Thing, str] = {}
+        self._read: dict[_Identity, str] = {}
+        self._declared: dict[_Identity, str] = {}
+        self._declared_names: dict[tuple[str, str], tuple[str, ...]] = {}
         self._in_state: set[str] = set()
 
     def reads(self, kind: str, urn: str, props: Props) -> None:
-        """Pulumi's state has it under this URN."""
+        """Record that Pulumi's state has the resource under `urn`."""
         if urn:
             self._in_state.add(urn)
-        if thing := _thing(kind, urn, props):
-            self._read[thing] = urn
+        if identity := _identity(kind, urn, props):
+            self._read[identity] = urn
 
     def declares(self, kind: str, urn: str, olds: Props, news: Props) -> None:
-        """The program declares it under this URN. Errors: ChangeRefused, where the state has it under another."""
+        """Record that the program declares the resource. Raises ChangeRefused if the state has it under another URN."""
+        self._declared_names[kind, urn] = _names(news)
         if urn and olds:
             self._in_state.add(urn)
-        thing = _thing(kind, urn, news)
-        if not thing:
+        identity = _identity(kind, urn, news)
+        if not identity:
             return
-        self._declared[thing] = urn
-        former = self._read.get(thing, urn)
+        self._declared[identity] = urn
+        former = self._read.get(identity, urn)
         if not olds and former != urn:
             raise ChangeRefused(
-                f"Pulumi's state has it as {former}. It would be made anew as {urn}, and then be deleted under its "
-                "former URN, which are the same objects, with their data",
-                where=thing[-1],
-                remedy="Say in the component's options where it was: `aliases=[pulumi.Alias(parent=…)]`, with "
-                "`pulumi.ROOT_STACK_RESOURCE` where it had no parent.",
+                f"Pulumi's state has this instance as {former}. Pulumi would create it as {urn} and then delete the "
+                "old URN, which would delete the same objects and their data",
+                where=identity[-1],
+                remedy="Add the old parent to the component's options: `aliases=[pulumi.Alias(parent=…)]`, with "
+                "`pulumi.ROOT_STACK_RESOURCE` if it had no parent.",
             )
 
     def is_in_state(self, urn: str) -> bool:
-        """Whether Pulumi's state had it when it was read or declared: what is created under this URN replaces it.
+        """Return whether Pulumi's state had `urn`, in which case a create is a replacement.
 
-        Of what a person has replaced, its declaration alone doesn't tell: Pulumi leaves out the old inputs then.
+        With `--replace`, `check` receives no old inputs, so only a refresh reveals this.
         """
         return urn in self._in_state
 
     def is_replaced_by_itself(self, kind: str, urn: str, props: Props) -> bool:
-        """Whether what is to be deleted is declared as well, and has the same objects: then they stay."""
-        thing = _thing(kind, urn, props)
-        return bool(thing) and self._declared.get(thing) == urn
+        """Return whether the program declares the same objects under the same URN, so that they must be kept."""
+        identity = _identity(kind, urn, props)
+        return bool(identity) and self._declared.get(identity) == urn
+
+    def refuse_ambiguous_replacement(self, kind: str, urn: str, props: Props) -> None:
+        """Raise ChangeRefused if the program declares the same URN and object names.
+
+        Call it after `is_replaced_by_itself` has returned False: the API server's address then differs or is unknown,
+        but two addresses can lead to the same cluster.
+        """
+        names = _names(props)
+        if self._declared_names.get((kind, urn)) == names:
+            raise ChangeRefused(
+                "refusing to delete the replaced resource: its replacement has the same object names, and the API "
+                "server's address has changed or is unknown, so they may be the same objects",
+                where=names[-1],
+                remedy="Remove the entry marked `delete: true` for this URN from Pulumi's state "
+                "(`pulumi stack export`, then `pulumi stack import`), which deletes no objects.",
+            )
 
     def refuse_deletion(self, kind: str, urn: str, props: Props) -> None:
-        """Refuses to delete what the program declares under another URN. Errors: ChangeRefused."""
-        thing = _thing(kind, urn, props)
-        now = self._declared.get(thing, urn) if thing else urn
-        if now != urn:
+        """Raise ChangeRefused if the program declares the same objects under another URN."""
+        identity = _identity(kind, urn, props)
+        declared = self._declared.get(identity, urn) if identity else urn
+        if declared != urn:
             raise ChangeRefused(
-                f"the program declares it as {now}, and what would be deleted are the same objects, with their data",
-                where=thing[-1],
-                remedy="Take its former component out of Pulumi's state, which deletes nothing: `pulumi stack "
-                "--show-urns` names it, for `pulumi state delete --target-dependents <URN>`.",
+                f"refusing to delete the objects and their data: the program still declares them as {declared}",
+                where=identity[-1],
+                remedy="Remove the old component from Pulumi's state, which deletes no objects: find its URN with "
+                "`pulumi stack --show-urns`, then run `pulumi state delete --target-dependents <URN>`.",
             )
 
 
-def _thing(kind: str, urn: str, props: Props) -> _Thing:
-    """What it is, whatever Pulumi calls it; nothing where that can't be told."""
-    way, name = way_of(props), next((props[key] for key in _NAMES if props.get(key)), None)
-    # Two passwords may be in one Secret, each under a key of its own.
-    names = (props.get("namespace"), props.get("shard"), props.get("key"), name)
-    if not urn or is_unknown([*way, *names]) or not (server := server_of(way)):
+def _names(props: Props) -> tuple[str, ...]:
+    """Return the names that identify the resource's objects within one Kubernetes cluster."""
+    name = next((props[key] for key in _NAME_KEYS if props.get(key)), None)
+    # One Secret can hold two passwords under different keys.
+    return tuple(str(part) for part in (props.get("namespace"), props.get("shard"), props.get("key"), name))
+
+
+def _identity(kind: str, urn: str, props: Props) -> _Identity:
+    """Return the resource's identity, or an empty tuple if any part of it is unknown."""
+    connection, names = way_of(props), _names(props)
+    if not urn or is_unknown([*connection, *names]) or not (server := server_of(connection)):
         return ()
-    return (kind, server, *map(str, names))
+    return (kind, server, *names)

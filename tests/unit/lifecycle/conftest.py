@@ -1,11 +1,25 @@
-"""An API server in this process, as the providers reach it."""
+"""Fixtures for tests that call the providers directly, outside Pulumi's server."""
 
 from collections.abc import Iterator
 
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.lifecycle import session
+from valkeyctl.lifecycle import pulumi_compat, session
+from valkeyctl.lifecycle.provider import Props, Provider
+
+
+@pytest.fixture(autouse=True)
+def deletes_have_a_urn(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give each direct call of `Provider.delete` a URN, as Pulumi's request does. A delete without one is refused."""
+    delete = Provider.delete
+
+    def delete_with_urn(provider: Provider, id_: str, props: Props) -> None:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(pulumi_compat, "_find_request_urn", lambda: "urn:pulumi:test::test::test:index:Test::test")
+            delete(provider, id_, props)
+
+    monkeypatch.setattr(Provider, "delete", delete_with_urn)
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ from valkeyctl.kube.access import connect
 from valkeyctl.kube.events import Recorder
 from valkeyctl.kube.pods import PodFacts
 from valkeyctl.lifecycle.account import MORE_TIME, Account
-from valkeyctl.lifecycle.engine import Engine
 from valkeyctl.lifecycle.props import Place
+from valkeyctl.lifecycle.pulumi_compat import Engine
 
 LATE = DeadlineExceeded("the declared state wasn't reached in time. s0-0: move slots 0-9 to s3-0")
 

@@ -12,8 +12,8 @@ from tests.unit.kube.test_objects import owned
 from valkeyctl.dataplane import planned_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.lifecycle import run
-from valkeyctl.lifecycle.engine import Engine
 from valkeyctl.lifecycle.props import Declaration, Place
+from valkeyctl.lifecycle.pulumi_compat import Engine
 
 STATUS = "/api/v1/namespaces/valkey/configmaps/sessions-status"
 

@@ -76,6 +76,31 @@ def test_what_is_replaced_by_itself_keeps_its_objects(
     assert not fake.objects[STATUS]["data"]
 
 
+def test_a_replacement_at_another_api_server_address_refuses_the_delete(
+    fake: FakeApi, as_urn: Callable[[str], None]
+) -> None:
+    """Both addresses may lead to the same cluster."""
+    other_address = FakeApi()
+    try:
+        as_urn(FORMER)
+        fake.put(SET, {**owned(OWNER), "spec": {}})
+        assert PrepareProvider().check({}, props(other_address, objects=OBJECTS)).failures == []
+        with pytest.raises(ChangeRefused, match="pulumi stack export"):
+            PrepareProvider().delete("valkey/sessions", props(fake, objects=OBJECTS))
+        assert SET in fake.objects
+    finally:
+        other_address.close()
+
+
+def test_a_replacement_with_other_names_deletes_the_old_objects(fake: FakeApi, as_urn: Callable[[str], None]) -> None:
+    as_urn(FORMER)
+    old = props(fake, secret_name="sessions-auth", key="password")  # noqa: S106 - a name
+    PasswordProvider().create(old)
+    assert PasswordProvider().check(old, {**old, "namespace": "other"}).failures == []
+    PasswordProvider().delete("valkey/sessions-auth", old)
+    assert SECRET not in fake.objects
+
+
 def test_one_of_two_passwords_in_a_secret_is_replaced_by_itself(fake: FakeApi, as_urn: Callable[[str], None]) -> None:
     clients, operators = (props(fake, secret_name="sessions-auth", key=key) for key in ("password", "operator"))  # noqa: S106 - a name
     for urn, declared in ((FORMER, clients), (LATTER, operators)):

@@ -9,8 +9,9 @@ import pytest
 
 from components.architectures import INSTANCES, keys_of
 from components.not_yet import NOT_YET
-from settings import ALREADY_TOLD, load, parse
+from settings import load, parse
 from tests.unit.settings.bad_configs import BAD, DEFAULTS
+from valkeyctl.lifecycle.pulumi_compat import EXIT_ERROR_LOGGED
 
 PATH = "valkey:instances.sessions"
 NAME = "an instance's name is a DNS label: small letters, digits and hyphens, a letter first, no hyphen last"
@@ -206,7 +207,7 @@ def test_the_program_ends_without_traceback(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setenv("PULUMI_CONFIG", json.dumps({"valkey:instances": '{"a": {"shards": 0, "replicas": 9}}'}))
     with pytest.raises(SystemExit) as ended:
         load()
-    assert ended.value.code == ALREADY_TOLD
+    assert ended.value.code == EXIT_ERROR_LOGGED
     assert "\n".join(said).splitlines() == [
         "the stack config has 2 errors:",
         "  valkey:instances.a.replicas = 9: a shard has 0 to 5 replicas",

@@ -12,9 +12,9 @@ from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.status import InstanceStatus
 from valkeyctl.kube.watched import Watch, former_side_of, watch_in_status
 from valkeyctl.lifecycle.datasets.declaration import DatasetDeclaration, declaration_of
-from valkeyctl.lifecycle.engine import Engine, requested_urn
 from valkeyctl.lifecycle.farewell import say_it_goes
 from valkeyctl.lifecycle.props import Props
+from valkeyctl.lifecycle.pulumi_compat import Engine, requested_urn
 from valkeyctl.lifecycle.session import api_of
 
 _UNKNOWN = "No such master"

@@ -21,9 +21,9 @@ from valkeyctl.lifecycle.datasets.farewell import leave_at_rest
 from valkeyctl.lifecycle.datasets.look import is_told
 from valkeyctl.lifecycle.datasets.outputs import place_outputs
 from valkeyctl.lifecycle.datasets.session import declared, for_agents
-from valkeyctl.lifecycle.engine import Engine
 from valkeyctl.lifecycle.paused import Rest, look_at_rest, rest
 from valkeyctl.lifecycle.props import Place
+from valkeyctl.lifecycle.pulumi_compat import Engine
 from valkeyctl.lifecycle.sight import Sight, short
 
 

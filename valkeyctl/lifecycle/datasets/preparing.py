@@ -37,7 +37,6 @@ from valkeyctl.lifecycle.datasets.authority import (
 from valkeyctl.lifecycle.datasets.resting import in_sync, plan_pause, plan_retreat
 from valkeyctl.lifecycle.datasets.rolling import heir_of, serving_primary
 from valkeyctl.lifecycle.datasets.standing import Standing, standing
-from valkeyctl.lifecycle.engine import Engine
 from valkeyctl.lifecycle.pausing import (
     EQUAL_S,
     HOLD_S,
@@ -54,6 +53,7 @@ from valkeyctl.lifecycle.pausing import (
 )
 from valkeyctl.lifecycle.pod_labels import put_back_labels
 from valkeyctl.lifecycle.props import Place
+from valkeyctl.lifecycle.pulumi_compat import Engine
 from valkeyctl.lifecycle.retreat import WITHIN_S, Retreating
 from valkeyctl.lifecycle.session import api_of, hold_for_up
 

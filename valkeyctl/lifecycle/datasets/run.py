@@ -53,9 +53,9 @@ from valkeyctl.lifecycle.datasets.outputs import outputs_of
 from valkeyctl.lifecycle.datasets.rolling import at_risk, heir_of, serving_primary
 from valkeyctl.lifecycle.datasets.rollout import Rollout
 from valkeyctl.lifecycle.datasets.session import DatasetSession, declared, for_agents, open_session
-from valkeyctl.lifecycle.engine import Engine
 from valkeyctl.lifecycle.pod_labels import put_back_labels
 from valkeyctl.lifecycle.pod_watch import PodWatch
+from valkeyctl.lifecycle.pulumi_compat import Engine
 from valkeyctl.lifecycle.replacing import Hands, Replacing
 from valkeyctl.lifecycle.roll_steps import states
 from valkeyctl.lifecycle.session import api_of, hold_for_up

@@ -1,0 +1,441 @@
+"""Every use of Pulumi's internals, with a self-check that reports an SDK that does not match.
+
+The public API leaves these gaps (verified with SDK 3.272, CLI 3.26x to 3.276 and pulumi-kubernetes 4.25):
+
+    needed                               internal that provides it                        if it is missing
+    URN of the current request           local `request` in the server's stack frame      error
+    log lines attached to a resource     engine address in argv, the Engine gRPC stub     warning
+    more than four concurrent requests   the server's thread pool                         warning
+    errors without a traceback           the name `traceback` in the server's module      warning
+    marker for unknown values            `pulumi.runtime.rpc.UNKNOWN`                     error
+    all keys of the stack config         `pulumi.runtime.config`                          error
+    inputs of a provider resource        its attributes, the `getResource` invoke         error
+
+"The server" is `python -m pulumi.dynamic`, the process in which Pulumi runs dynamic providers. Its internals are
+checked by `start_provider_process`; those of the program's process are checked on first use, before the first resource
+that needs them is registered. A unit test fails if another module uses any of them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import importlib
+import importlib.metadata
+import inspect
+import os
+import re
+import socket
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
+from types import FrameType
+from typing import Any
+
+import grpc
+import pulumi
+
+from valkeyctl.dataplane.errors import Interrupted, ValkeyctlError
+
+#: The versions that the table above was verified with. Error messages recommend them.
+VERIFIED_VERSIONS = {"pulumi": "3.272.0", "pulumi-kubernetes": "4.25.0"}
+#: Exit code of a program that has logged its own error. With any other code, Pulumi adds "unhandled error" (ADR 30).
+EXIT_ERROR_LOGGED = 32
+#: Above Pulumi's default `--parallel` of four per CPU. The pool starts threads on demand.
+MAX_CONCURRENT_REQUESTS = 256
+
+_CALL_TIMEOUT_S = 2.0
+_PROBE_INTERVAL_S = 0.25
+_WATCH_INTERVAL_S = 0.5
+#: How long an orphaned provider waits for running requests to stop before it exits anyway.
+_ORPHAN_GRACE_S = 60.0
+
+_URN: ContextVar[str] = ContextVar("urn", default="")
+#: True during the `diff` of a refresh, which compares with the previous inputs instead of the program's.
+_IN_REFRESH: ContextVar[bool] = ContextVar("in_refresh", default=False)
+
+
+class PulumiCompatError(ValkeyctlError, pulumi.RunError):
+    """The installed Pulumi lacks an internal that this module needs. Prints as three lines: what, cause and fix."""
+
+    def __init__(self, what: str, cause: str) -> None:
+        installed = ", ".join(f"{name} {_installed_version(name)}" for name in VERIFIED_VERSIONS)
+        verified = " ".join(f"{name}=={version}" for name, version in VERIFIED_VERSIONS.items())
+        super().__init__(what, remedy=f"install the verified versions (`pip install {verified}`) and run Pulumi again")
+        self.cause = f"{cause} (installed: {installed})"
+
+    def __str__(self) -> str:
+        return f"{self.what}\n  cause: {self.cause}\n  fix:   {self.remedy}"
+
+
+def _installed_version(package: str) -> str:
+    try:
+        return importlib.metadata.version(package)
+    except importlib.metadata.PackageNotFoundError:
+        return "unknown"
+
+
+def _internal(module: str, name: str, *, needed_to: str) -> Any:
+    """Return `name` from an internal module of the SDK. Raises PulumiCompatError if either is missing."""
+    try:
+        return getattr(importlib.import_module(module), name)
+    except (ImportError, AttributeError) as error:
+        raise PulumiCompatError(f"cannot {needed_to}", f"the Pulumi SDK has no {module}.{name}") from error
+
+
+# --- Properties of dynamic resources ---------------------------------------------------------------------------------
+
+#: The string that stands for a value that is not known during a preview.
+UNKNOWN: str = _internal("pulumi.runtime.rpc", "UNKNOWN", needed_to="recognize unknown values in a preview")
+
+
+def plain_props(props: Mapping[str, Any]) -> dict[str, Any]:
+    """Return `props` without the pickled provider, which the server adds back, and with unknown values as `UNKNOWN`."""
+    return {key: _mark_unknowns(value) for key, value in props.items() if key != "__provider"}
+
+
+def _mark_unknowns(value: Any) -> Any:
+    if isinstance(value, type(pulumi.UNKNOWN)):
+        return UNKNOWN
+    if isinstance(value, dict):
+        return {key: _mark_unknowns(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_mark_unknowns(item) for item in value]
+    return value
+
+
+# --- The program's process -------------------------------------------------------------------------------------------
+
+
+def read_stack_config() -> tuple[dict[str, str], frozenset[str]]:
+    """Return the whole stack config as `namespace:key` -> text, and the keys that hold secrets.
+
+    `pulumi.Config` cannot list keys, so it cannot detect a misspelled one. Raises PulumiCompatError.
+    """
+    explicit, from_environment, is_secret = (
+        _internal("pulumi.runtime.config", name, needed_to="read the stack config")
+        for name in ("CONFIG", "get_config_env", "is_config_secret")
+    )
+    values = {**from_environment(), **explicit.get()}
+    return values, frozenset(key for key in values if is_secret(key))
+
+
+class ProviderInputs:
+    """The inputs that a program passed to a provider resource. The SDK has no public accessor for them."""
+
+    def __init__(self, provider: pulumi.ProviderResource) -> None:
+        """Start reading the provider's state from the engine. Raises PulumiCompatError."""
+        self._provider = provider
+        invoke = _internal("pulumi.runtime", "invoke_async", needed_to="read the inputs of the Kubernetes provider")
+        self._state = asyncio.ensure_future(self._read_state(invoke))
+
+    def from_attribute(self, name: str) -> pulumi.Output[Any]:
+        """Return an input with a one-word name, or None if the program omitted it. A secret stays secret.
+
+        In a preview the SDK marks an omitted input as unknown, which would make everything derived from it unknown.
+        Only an input that really is unknown has the unknown marker as its value, so the value decides here.
+
+        Raises PulumiCompatError if the attribute is missing: taking it for omitted could select the wrong cluster.
+        """
+        attribute: Any = vars(self._provider).get(name)
+        if not isinstance(attribute, pulumi.Output):
+            raise PulumiCompatError(
+                f"cannot read `{name}` of the Kubernetes provider", "the provider resource has no such attribute"
+            )
+        value = asyncio.ensure_future(attribute.future(with_unknowns=True))
+        return pulumi.Output(attribute.resources(), value, _is_known(value), attribute.is_secret())
+
+    def from_engine(self, name: str) -> pulumi.Output[Any]:
+        """Return a non-secret input by its camelCase name, or None if the program omitted it.
+
+        The SDK keeps no value for an input whose name has several words, so this one comes from the engine.
+        """
+
+        async def read() -> Any:
+            return (await self._state).get(name)
+
+        value = asyncio.ensure_future(read())
+        return pulumi.Output(self._provider.urn.resources(), value, _is_known(value))
+
+    async def _read_state(self, invoke: Any) -> Mapping[str, Any]:
+        result = await invoke("pulumi:pulumi:getResource", {"urn": await self._provider.urn.future()})
+        if "state" not in (result or {}):
+            raise PulumiCompatError(
+                "cannot read the inputs of the Kubernetes provider", "pulumi:pulumi:getResource returned no state"
+            )
+        return result["state"]
+
+
+async def _is_known(value: asyncio.Future[Any]) -> bool:
+    return not pulumi.contains_unknowns(await value)
+
+
+# --- The engine, as seen from the provider's process -----------------------------------------------------------------
+
+
+class Engine:
+    """Client of the Pulumi engine: logs against the current resource, and detects that the CLI has exited.
+
+    `pulumi.log` has no engine connection in a provider process, and nothing ends that process when the CLI is killed
+    (ADR 24). With `address` None, the engine counts as alive and messages go to standard error. Thread-safe.
+    """
+
+    def __init__(self, address: str | None) -> None:
+        """Prepare a client for the engine at `host:port`; connects on first use. Raises PulumiCompatError."""
+        self._address = address
+        self._log_client = _LogClient(address) if address else None
+        self._lock = threading.Lock()
+        self._probed_at = float("-inf")
+        self._alive = True
+        self._running_requests = 0
+        self._refreshed: set[str] = set()
+        self._last_progress: dict[str, str] = {}
+
+    def to_do(self, line: str, *, warn: bool = False) -> None:
+        """Log a planned change, as a warning if `warn` is set.
+
+        During a refresh the change would only restore the previous inputs, so it is labeled and never a warning.
+        """
+        in_refresh = _IN_REFRESH.get()
+        message = f"{'to be as declared last' if in_refresh else 'to do'}: {line}"
+        (self.warn if warn and not in_refresh else self.info)(message)
+
+    def info(self, message: str) -> None:
+        """Log a line that stays in the output."""
+        self._log(message, "INFO", ephemeral=False)
+
+    def warn(self, message: str) -> None:
+        """Log a warning that stays in the output."""
+        self._log(message, "WARNING", ephemeral=False)
+
+    def progress(self, message: str) -> None:
+        """Show a progress line, which the next one replaces."""
+        self._last_progress[_URN.get()] = message
+        self._log(message, "INFO", ephemeral=True)
+
+    def waiting(self, message: str) -> None:
+        """Show a progress line unless it is shown already; meant for polling loops. Raises like `require`."""
+        self.require()
+        if self._last_progress.get(_URN.get()) != message:
+            self.progress(message)
+
+    def alive(self) -> bool:
+        """Return whether the engine still accepts connections. Probes at most four times per second."""
+        if self._address is None:
+            return True
+        with self._lock:
+            now = time.monotonic()
+            if self._alive and now - self._probed_at >= _PROBE_INTERVAL_S:
+                self._probed_at = now
+                self._alive = _accepts_connections(self._address)
+            return self._alive
+
+    def require(self) -> None:
+        """Raise Interrupted if the CLI has exited: the result would be lost, and another `up` may have started."""
+        if not self.alive():
+            raise Interrupted(
+                "the Pulumi CLI has exited",
+                remedy="Run `pulumi up` again; it resumes where it stopped. "
+                "If the stack is locked, run `pulumi cancel` first.",
+            )
+
+    def refreshed(self) -> None:
+        """Record a `read` of the current resource. Until its `check`, a `diff` belongs to the refresh."""
+        self._refreshed.add(_URN.get())
+
+    def declared(self) -> None:
+        """Record a `check` of the current resource, which ends its refresh."""
+        self._refreshed.discard(_URN.get())
+
+    @contextlib.contextmanager
+    def comparing(self) -> Generator[None, None, None]:
+        """Wrap a `diff`, so that `to_do` can distinguish a refresh from a preview."""
+        token = _IN_REFRESH.set(bool(_URN.get()) and _URN.get() in self._refreshed)
+        try:
+            yield
+        finally:
+            _IN_REFRESH.reset(token)
+
+    @contextlib.contextmanager
+    def working(self) -> Generator[None, None, None]:
+        """Wrap a provider method: sets `requested_urn`, and makes `exit_when_orphaned` wait for the method."""
+        with self._lock:
+            self._running_requests += 1
+        token = _URN.set(_find_request_urn() or "")
+        try:
+            yield
+        finally:
+            _URN.reset(token)
+            with self._lock:
+                self._running_requests -= 1
+
+    def exit_when_orphaned(self) -> None:
+        """Block until the CLI has exited and the running requests have stopped, then exit the process."""
+        while self.alive():
+            time.sleep(_WATCH_INTERVAL_S)
+        deadline = time.monotonic() + _ORPHAN_GRACE_S
+        while self._running_requests and time.monotonic() < deadline:
+            time.sleep(_WATCH_INTERVAL_S / 5)
+        # The server's main thread waits forever, and sys.exit would end only this thread.
+        os._exit(0)
+
+    def _log(self, message: str, severity: str, *, ephemeral: bool) -> None:
+        if self._log_client is None:
+            sys.stderr.write(f"{message}\n")
+        else:
+            self._log_client.send(message, severity, ephemeral=ephemeral)
+
+
+class _LogClient:
+    """The engine's `Log` RPC."""
+
+    def __init__(self, address: str) -> None:
+        needed_to = "show progress, or stop when the Pulumi CLI is killed"
+        stub = _internal("pulumi.runtime.proto.engine_pb2_grpc", "EngineStub", needed_to=needed_to)
+        self._request = _internal("pulumi.runtime.proto.engine_pb2", "LogRequest", needed_to=needed_to)
+        self._stub = stub(grpc.insecure_channel(address))
+
+    def send(self, message: str, severity: str, *, ephemeral: bool) -> None:
+        request = self._request(severity=severity, message=message, urn=_URN.get(), ephemeral=ephemeral)
+        # A lost log line must not abort the operation.
+        with contextlib.suppress(grpc.RpcError):
+            self._stub.Log(request, timeout=_CALL_TIMEOUT_S)
+
+
+def _accepts_connections(address: str) -> bool:
+    host, _, port = address.rpartition(":")
+    try:
+        with socket.create_connection((host.strip("[]"), int(port)), timeout=_CALL_TIMEOUT_S):
+            return True
+    except TimeoutError:
+        return True  # A busy engine times out; one that has exited refuses the connection.
+    except OSError:
+        return False
+
+
+_engine = Engine(None)
+
+
+def engine() -> Engine:
+    """Return the engine client of this process. It has no address until `start_provider_process` has run."""
+    return _engine
+
+
+def requested_urn() -> str:
+    """Return the URN of the resource whose request this thread serves, or "" if it cannot be determined."""
+    return _URN.get()
+
+
+# --- Start-up and self-check of the provider's process ---------------------------------------------------------------
+
+
+@functools.cache
+def start_provider_process() -> None:
+    """Adapt Pulumi's server to our providers, connect to the engine, and check each internal that this needs.
+
+    Call it on a thread that serves a request. Runs once per process, unless it fails. Logs a warning for each feature
+    that is unavailable. Raises PulumiCompatError if URNs are unavailable, because no delete would be safe (ADR 28).
+    """
+    warnings: list[PulumiCompatError] = []
+    for step in (_hide_tracebacks, _enlarge_thread_pool, _connect_to_engine):
+        try:
+            step()
+        except PulumiCompatError as error:
+            warnings.append(error)
+    if _find_request_urn() is None:
+        raise PulumiCompatError(
+            "cannot determine the URN of a resource, so a replacement cannot be distinguished from a deletion",
+            "the server for dynamic providers has no `request.urn` on its call stack",
+        )
+    for warning in warnings:
+        engine().warn(str(warning))
+
+
+def parse_engine_address(arguments: Sequence[str]) -> str | None:
+    """Return the engine's `host:port` from a plugin's command-line arguments, or None if there is none.
+
+    The engine puts `--logtostderr`, `-v=N` and `--tracing ENDPOINT` first (`buildPluginArguments` in Pulumi's
+    plugin.go). The tracing endpoint can look like an address too.
+    """
+    for previous, argument in zip(["", *arguments], arguments, strict=False):
+        if previous != "--tracing" and re.fullmatch(r"[\w\[][\w.:\[\]-]*:\d+", argument):
+            return argument
+    return None
+
+
+def _connect_to_engine() -> None:
+    global _engine  # noqa: PLW0603 - the process has exactly one engine
+    address = parse_engine_address(sys.argv[1:])
+    if address is None:
+        raise PulumiCompatError(
+            "cannot show progress, or stop when the Pulumi CLI is killed",
+            "the Pulumi CLI passed no engine address to the server for dynamic providers",
+        )
+    _engine = Engine(address)
+    threading.Thread(target=_engine.exit_when_orphaned, name="orphan-watch", daemon=True).start()
+
+
+def _call_stack() -> Iterator[FrameType]:
+    frame = inspect.currentframe()
+    while frame is not None:
+        yield frame
+        frame = frame.f_back
+
+
+def _find_request_urn() -> str | None:
+    """Return the URN in the gRPC request that this thread serves, or None if no such request is on the call stack."""
+    for frame in _call_stack():
+        if frame.f_globals.get("__name__") == "__main__":
+            urn = getattr(frame.f_locals.get("request"), "urn", None)
+            if isinstance(urn, str):
+                return urn
+    return None
+
+
+def _enlarge_thread_pool() -> None:
+    """Raise the server's limit of four threads.
+
+    A rollout or slot migration occupies a thread until it ends. Four of them would block every other resource,
+    including those of an instance whose writes are paused. Only the worker thread's frame refers to the pool.
+    """
+    for frame in _call_stack():
+        reference: Any = frame.f_locals.get("executor_reference")  # concurrent.futures.thread, CPython 3.11 to 3.14
+        pool = reference() if callable(reference) else None
+        if isinstance(pool, ThreadPoolExecutor) and "_max_workers" in vars(pool):
+            vars(pool)["_max_workers"] = MAX_CONCURRENT_REQUESTS
+            return
+    raise PulumiCompatError(
+        "cannot update more than four Valkey resources at a time, which can prolong a write pause",
+        f"the thread pool of the server for dynamic providers was not found under Python {sys.version.split()[0]}",
+    )
+
+
+class _TracebackProxy:
+    """Replacement for the `traceback` module that formats a ValkeyctlError as its message alone."""
+
+    def format_exc(self, limit: int | None = None, chain: bool = True) -> str:  # noqa: FBT001, FBT002 - stdlib signature
+        error = sys.exc_info()[1]
+        return str(error) if isinstance(error, ValkeyctlError) else traceback.format_exc(limit, chain)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(traceback, name)
+
+
+def _hide_tracebacks() -> None:
+    """Make the server report a ValkeyctlError without a traceback. Other exceptions are bugs and keep theirs.
+
+    The server answers every exception with `traceback.format_exc()` and has no hook, so its own reference to the module
+    is replaced. The standard library is unchanged (ADR 23).
+    """
+    server = vars(sys.modules["__main__"])
+    if server.get("traceback") is not traceback and not isinstance(server.get("traceback"), _TracebackProxy):
+        raise PulumiCompatError(
+            "cannot hide Python tracebacks in error messages",
+            "the server for dynamic providers does not import `traceback`",
+        )
+    server["traceback"] = _TracebackProxy()
