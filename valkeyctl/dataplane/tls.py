@@ -1,6 +1,7 @@
-"""TLS: what servers and their clients prove themselves with.
+"""TLS certificates and SSL contexts.
 
-All members have the same files, and so has whoever operates them: servers are each other's clients.
+All members of an instance and the clients that manage them use the same certificate, because the servers are also
+clients of each other.
 """
 
 from __future__ import annotations
@@ -15,13 +16,14 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from pathlib import Path
 
-#: The files, and the keys of the Secret that has them: as `kubernetes.io/tls` and cert-manager call them.
+#: File names and Secret keys, as in `kubernetes.io/tls` Secrets and cert-manager.
 AUTHORITY, CERTIFICATE, KEY = "ca.crt", "tls.crt", "tls.key"
+_OPEN_FILES = Path("/proc/self/fd")
 
 
 @dataclass(frozen=True)
 class Certificates:
-    """PEM texts: whom to trust (`authority`), and the own `certificate` with its `key`. `repr` doesn't show the key."""
+    """PEM-encoded CA bundle (`authority`), certificate and private key. `repr` omits the key."""
 
     authority: str
     certificate: str
@@ -30,10 +32,10 @@ class Certificates:
 
 @lru_cache(maxsize=8)
 def client_context(certificates: Certificates) -> ssl.SSLContext:
-    """How to speak to a server that has these: its certificate is verified, and ours shown where it asks for one.
+    """Return a client context that verifies the server and presents the certificate on request.
 
-    Without one where they don't fit each other, as after a renewal that went wrong: servers keep what they had before
-    that, and few ask. Errors: those of `context_of`.
+    If the certificate and key do not match, as after a failed renewal, the context has no client certificate: servers
+    keep their previous pair, and few require one. Raises like `context_of`.
     """
     context = context_of(certificates, ssl.PROTOCOL_TLS_CLIENT)
     with contextlib.suppress(ssl.SSLError):
@@ -42,12 +44,12 @@ def client_context(certificates: Certificates) -> ssl.SSLContext:
 
 
 def context_of(certificates: Certificates, protocol: int) -> ssl.SSLContext:
-    """A server's or a client's side, which trusts `authority` alone, not what the machine trusts.
+    """Return a server or client context that trusts only `authority`, not the system's CAs.
 
-    Raises ssl.SSLError where that isn't what it should be.
+    Raises ssl.SSLError if `authority` holds no valid certificate.
     """
     context = ssl.SSLContext(protocol)
-    # Between certificates there may be words about them, in any language; Python takes none but English ones.
+    # A CA bundle may have non-ASCII comments between its certificates, which `cadata` rejects.
     known = certificates.authority.encode("ascii", "ignore").decode()
     if not known.strip():
         raise ssl.SSLError("there is no authority in it")
@@ -56,28 +58,29 @@ def context_of(certificates: Certificates, protocol: int) -> ssl.SSLContext:
 
 
 def load_pair(context: ssl.SSLContext, certificate: str, key: str) -> None:
-    """Gives a context a certificate and its key. Raises OSError, of which ssl.SSLError says that they don't fit."""
+    """Load a PEM certificate and key into `context`. Raises ssl.SSLError if they do not match, or another OSError."""
     with _as_file(f"{certificate.rstrip()}\n{key.rstrip()}\n") as name:
-        # A key with a password would else be asked for at the terminal.
+        # Without a password, OpenSSL would prompt on the terminal for an encrypted key.
         context.load_cert_chain(name, password="")
 
 
 @contextlib.contextmanager
 def _as_file(text: str) -> Generator[str]:
-    """What OpenSSL takes only from a file, in one that nobody else can read, for a moment.
+    """Yield the path of a short-lived private file with `text`, because OpenSSL loads keys only from files.
 
-    In memory where that can be: agents have no place for files.
+    The file is in memory where possible: the key stays off the disk, and agents have no writable temporary directory.
     """
-    if sys.platform == "linux":
-        handle = os.memfd_create("valkeyctl")
-        name = f"/proc/self/fd/{handle}"
-    else:
-        handle, name = tempfile.mkstemp(prefix="valkeyctl-")
-    with os.fdopen(handle, "w", encoding="utf-8") as file:
-        try:
+    if sys.platform == "linux" and hasattr(os, "memfd_create") and _OPEN_FILES.is_dir():
+        with os.fdopen(os.memfd_create("valkeyctl"), "w", encoding="utf-8") as file:
             file.write(text)
             file.flush()
-            yield name
-        finally:
-            if not name.startswith("/proc/"):
-                Path(name).unlink()
+            yield str(_OPEN_FILES / str(file.fileno()))
+        return
+    descriptor, name = tempfile.mkstemp(prefix="valkeyctl-")
+    try:
+        # Close the file first: Windows cannot delete a file that is still open.
+        with os.fdopen(descriptor, "w", encoding="utf-8") as file:
+            file.write(text)
+        yield name
+    finally:
+        Path(name).unlink()

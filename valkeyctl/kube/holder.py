@@ -1,4 +1,10 @@
-"""Who holds a Lease, told to people, and to other processes of that machine, which can see whether it still lives."""
+"""The identity of a Lease holder, and detection of a holder that was killed on this machine.
+
+While `pulumi up` holds a Lease, it keeps an exclusive lock on an empty file in the temporary directory, named after its
+token. The operating system releases the lock when the process dies. A waiter that finds the file unlocked therefore
+knows that the holder ran here and is dead, and takes the Lease without waiting for it to expire (ADR 22). This works on
+Linux, macOS and Windows, and is not misled by reused PIDs or equal host names.
+"""
 
 from __future__ import annotations
 
@@ -7,55 +13,82 @@ import getpass
 import json
 import os
 import socket
-import subprocess
+import sys
+import tempfile
 import uuid
+from collections.abc import Generator
 from dataclasses import asdict, dataclass
 from pathlib import Path
+from typing import BinaryIO
+
+if sys.platform == "win32":
+    import msvcrt
+else:
+    import fcntl
 
 
 @dataclass(frozen=True)
 class Holder:
-    """One process that holds, or wants, a Lease.
+    """A process that holds or requests a Lease.
 
-    `machine` is equal only for processes that see one another's pids: same boot, same pid namespace. `started` tells a
-    process from a later one with the same pid. `purpose` says for a person what it does: "up of acme/valkey/prod".
+    `purpose` is for people, such as "up of acme/valkey/prod". `token` is unique and names the lock file.
     """
 
     user: str
     host: str
     pid: int
     purpose: str
-    machine: str
-    started: str
     token: str
 
     @property
     def identity(self) -> str:
-        """What the Lease shows: who, where, what, and a unique end."""
+        """The Lease's `holderIdentity`."""
         return f"{self.user}@{self.host} pid {self.pid}, {self.purpose} [{self.token}]"
 
     def as_json(self) -> str:
-        """For the Lease's annotation."""
+        """Serialize the holder for the Lease's annotation."""
         return json.dumps(asdict(self), sort_keys=True)
 
     def is_gone(self) -> bool:
-        """True only where it is certain that the process no longer runs: it ran here, and here it is not."""
-        return self.machine == _machine() and bool(self.started) and started_at(self.pid) != self.started
+        """Return True only if the holder is certainly dead: its lock file exists here and is not locked."""
+        # The token comes from an annotation, so it must not be able to name an arbitrary path.
+        if not str(self.token).isalnum():
+            return False
+        try:
+            with _lock_path(self.token).open("r+b") as file:
+                _lock(file)
+        except OSError:
+            return False
+        return True
 
 
 def this_process(purpose: str) -> Holder:
-    """This process as a holder, under a token of its own for each call."""
-    pid = os.getpid()
-    try:
-        user = getpass.getuser()
-    except (KeyError, OSError):
-        user = str(os.getuid())
-    token = uuid.uuid4().hex[:12]
-    return Holder(user, socket.gethostname(), pid, purpose, _machine(), started_at(pid), token)
+    """Return this process as a holder with a new token. It has no lock file, so its Lease can only expire."""
+    return Holder(_user(), socket.gethostname(), os.getpid(), purpose, uuid.uuid4().hex[:12])
+
+
+@contextlib.contextmanager
+def locked_holder(purpose: str) -> Generator[Holder, None, None]:
+    """Yield this process as a holder whose death during the block is detectable on this machine.
+
+    If the lock file cannot be created or locked, the holder works without one. A killed process leaves its file behind.
+    """
+    holder = this_process(purpose)
+    with contextlib.ExitStack() as cleanup:
+        try:
+            path = _lock_path(holder.token)
+            file = path.open("xb")
+            # Callbacks run in reverse order. Windows cannot delete a file that is still open.
+            cleanup.callback(_remove, path)
+            cleanup.enter_context(file)
+            _lock(file)
+        except OSError:
+            cleanup.close()  # An unlocked file would make a live holder look dead.
+        yield holder
 
 
 def parse_holder(annotation: str | None) -> Holder | None:
-    """The holder that an annotation describes; None where it doesn't."""
+    """Parse the Lease's holder annotation. Returns None if it is absent or malformed."""
     if not annotation:
         return None
     with contextlib.suppress(ValueError, TypeError):
@@ -63,25 +96,26 @@ def parse_holder(annotation: str | None) -> Holder | None:
     return None
 
 
-def started_at(pid: int) -> str:
-    """When a process began, as an opaque text; "" where it does not run."""
+def _user() -> str:
     try:
-        # The command's name may hold spaces and parentheses: what follows the last one is plain. Field 22 of the whole.
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except OSError:
-        return "" if Path("/proc/self/stat").exists() else _started_by_ps(pid)
-    return "" if fields[0] in ("Z", "X") else fields[19]
+        return getpass.getuser()
+    except (ImportError, KeyError, OSError):  # A container's UID often has no entry in /etc/passwd.
+        return "unknown" if sys.platform == "win32" else str(os.getuid())
 
 
-def _started_by_ps(pid: int) -> str:
-    done = subprocess.run(
-        ["ps", "-o", "lstart=", "-p", str(pid)], capture_output=True, text=True, timeout=5, check=False
-    )
-    return done.stdout.strip()
+def _lock_path(token: str) -> Path:
+    return Path(tempfile.gettempdir()) / f"valkeyctl-lease-{token}.lock"
 
 
-def _machine() -> str:
+def _lock(file: BinaryIO) -> None:
+    """Lock the file exclusively until it is closed. Raises OSError at once if it is locked already."""
+    if sys.platform == "win32":
+        msvcrt.locking(file.fileno(), msvcrt.LK_NBLCK, 1)
+    else:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+def _remove(path: Path) -> None:
+    # On Windows this fails while a waiter has the file open. A leftover empty file is harmless.
     with contextlib.suppress(OSError):
-        boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-        return f"{boot}/{Path('/proc/self/ns/pid').stat().st_ino}"
-    return f"{socket.gethostname()}/{uuid.getnode():x}"
+        path.unlink()

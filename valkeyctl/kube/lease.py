@@ -2,8 +2,8 @@
 
 A holder renews it every few seconds. It counts as stale when it has not changed for its duration as seen by the
 waiter's own monotonic clock: clocks of two machines are never compared. Every write names the resourceVersion that was
-read, so of two that take a Lease one gets it. A holder that was killed on this very machine is recognised by its pid
-and start time, and its Lease is taken at once.
+read, so of two that take a Lease one gets it. A holder that was killed on this very machine is detected by its lock
+file (see `holder`), and its Lease is taken at once.
 
 An agent gives way to an `up`: that writes its wish into an annotation, the agent finds it at its next heartbeat, stops
 before its next step and releases. No agent takes a Lease that somebody wishes for, for as long as a wisher may need.
@@ -22,7 +22,7 @@ from typing import Any
 from valkeyctl.dataplane.errors import Interrupted
 from valkeyctl.kube.access import Api, Object, path_of
 from valkeyctl.kube.errors import ApiConflict, ApiError, ApiNotFound, KubeError, LeaseHeld
-from valkeyctl.kube.holder import Holder, parse_holder, this_process
+from valkeyctl.kube.holder import Holder, locked_holder, parse_holder, this_process
 from valkeyctl.kube.labels import CLUSTER, OWNER_ANNOTATION, instance_labels
 
 HOLDER_ANNOTATION = "valkeyctl/holder"
@@ -185,12 +185,13 @@ def hold(
     asked to give way. For any other live holder it waits `timing.patience_s`, for a silent one until that is stale.
     Errors: LeaseHeld, saying who holds it since when.
     """
-    claim = Claim(namespace, instance, owner, this_process(purpose), timing or Timing())
-    lease = acquire(api, claim, progress=progress, may_go_on=may_go_on)
-    try:
-        yield lease
-    finally:
-        lease.release()
+    with locked_holder(purpose) as holder:
+        claim = Claim(namespace, instance, owner, holder, timing or Timing())
+        lease = acquire(api, claim, progress=progress, may_go_on=may_go_on)
+        try:
+            yield lease
+        finally:
+            lease.release()
 
 
 def acquire(

@@ -1,20 +1,21 @@
 """The Lease: one holder at a time, stale ones taken over safely, a lost one noticed."""
 
 import os
-import subprocess
-import sys
+import tempfile
 import threading
 import time
 from collections.abc import Callable
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
+from tests.unit.kube.test_holder import holder_process
 from valkeyctl.dataplane.errors import Interrupted
 from valkeyctl.kube.access import Api
 from valkeyctl.kube.errors import ApiError, ApiNotFound, LeaseHeld
-from valkeyctl.kube.holder import Holder, started_at, this_process
+from valkeyctl.kube.holder import Holder, this_process
 from valkeyctl.kube.lease import (
     HOLDER_ANNOTATION,
     WISH_ANNOTATION,
@@ -132,10 +133,24 @@ def test_a_silent_holder_is_outwaited_by_our_own_clock(api: Api, fake: FakeApi) 
     lease.release()
 
 
-def test_a_holder_that_was_killed_on_this_machine_is_replaced_at_once(api: Api, fake: FakeApi) -> None:
-    sleeper = subprocess.Popen([sys.executable, "-c", "import time; time.sleep(60)"])
-    mine = this_process("up")
-    dead = Holder(mine.user, mine.host, sleeper.pid, "up", mine.machine, started_at(sleeper.pid), "abc")
+@pytest.fixture
+def dead(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Holder:
+    """A holder that was killed on this machine."""
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    with holder_process(tmp_path) as holder:
+        return holder
+
+
+def test_hold_keeps_a_lock_file_for_its_holder(api: Api, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    with hold(api, "valkey", "sessions", owner=OWNER, purpose="up") as lease:
+        [file] = tmp_path.iterdir()
+        assert lease.holder.token in file.name
+        assert not lease.holder.is_gone()
+    assert not file.exists()
+
+
+def test_a_holder_that_was_killed_on_this_machine_is_replaced_at_once(api: Api, fake: FakeApi, dead: Holder) -> None:
     fake.put(
         PATH,
         {
@@ -143,30 +158,15 @@ def test_a_holder_that_was_killed_on_this_machine_is_replaced_at_once(api: Api, 
             "spec": {"holderIdentity": dead.identity, "leaseDurationSeconds": 60},
         },
     )
-    assert not dead.is_gone()
-    sleeper.kill()
-    sleeper.wait()
-    assert dead.is_gone()
     fake.seen.clear()
     lease = taken(api)
     assert_taken_at_once(fake)
     lease.release()
 
 
-def test_a_later_process_with_the_same_pid_is_not_the_holder() -> None:
-    mine = this_process("up")
-    assert not mine.is_gone()
-    assert Holder(mine.user, mine.host, mine.pid, "up", mine.machine, "1", "abc").is_gone()
-
-
-def test_a_holder_on_another_machine_is_never_called_dead() -> None:
-    mine = this_process("up")
-    assert not Holder(mine.user, mine.host, 999_999_999, "up", "another boot/1", "1", "abc").is_gone()
-
-
-def test_a_dead_holder_whose_annotation_belongs_to_another_identity_is_waited_for(api: Api, fake: FakeApi) -> None:
-    mine = this_process("up")
-    dead = Holder(mine.user, mine.host, mine.pid, "up", mine.machine, "1", "abc")
+def test_a_dead_holder_whose_annotation_belongs_to_another_identity_is_waited_for(
+    api: Api, fake: FakeApi, dead: Holder
+) -> None:
     foreign(fake)
     fake.objects[PATH]["metadata"]["annotations"] = {HOLDER_ANNOTATION: dead.as_json()}
     began = time.monotonic()
@@ -401,7 +401,6 @@ def test_an_agent_that_does_not_stop_is_named_and_its_own_wish_is_no_sign_of_lif
     # A dead agent's Lease: nothing but our wish changes it, and it runs out.
     ensure_lease(api, "valkey", "sessions", OWNER)
     dead = this_process("agent sessions-s1-1")
-    dead = Holder(dead.user, dead.host, 1, dead.purpose, "another boot/1", "1", "abc")
     fake.objects[PATH]["metadata"]["annotations"][HOLDER_ANNOTATION] = dead.as_json()
     fake.objects[PATH]["spec"] = {"holderIdentity": dead.identity, "leaseDurationSeconds": 1}
     began = time.monotonic()

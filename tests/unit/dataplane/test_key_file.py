@@ -1,0 +1,36 @@
+"""Loading a certificate and its key where there is no /proc, as on macOS and Windows."""
+
+import os
+import ssl
+import tempfile
+from contextlib import nullcontext
+from pathlib import Path
+
+import pytest
+
+from tests.certificates import Authority
+from valkeyctl.dataplane import tls
+
+
+@pytest.mark.parametrize("matching", [True, False])
+def test_the_key_file_is_private_and_closed_before_it_is_deleted(
+    tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch, *, matching: bool
+) -> None:
+    authority, folder = Authority(tmp_path_factory.mktemp("authority")), tmp_path_factory.mktemp("temp")
+    pair, other = authority.secret("a"), authority.secret("b")
+    monkeypatch.setattr(tempfile, "tempdir", str(folder))
+    monkeypatch.setattr(tls, "_OPEN_FILES", folder / "no-proc")
+    unlink, modes = Path.unlink, list[int]()
+
+    def unlink_like_windows(path: Path) -> None:
+        if any(os.path.realpath(link) == str(path) for link in Path("/proc/self/fd").iterdir()):
+            raise PermissionError("the file is in use")
+        modes.append(path.stat().st_mode & 0o777)
+        unlink(path)
+
+    monkeypatch.setattr(Path, "unlink", unlink_like_windows)
+    with nullcontext() if matching else pytest.raises(ssl.SSLError):
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        tls.load_pair(context, pair[tls.CERTIFICATE], (pair if matching else other)[tls.KEY])
+    assert modes == [0o600]
+    assert list(folder.iterdir()) == []
