@@ -16,7 +16,8 @@ from bench.record import argument_parser, parse_shapes, print_sample, save
 from bench.servers import Probe
 from bench.table import Row, report
 from tests.dataplane.servers import LINES, Fleet
-from valkeyctl.dataplane import Spec, converge
+from valkeyctl.dataplane import Spec
+from valkeyctl.dataplane.converge import converge
 from valkeyctl.dataplane.errors import DeadlineExceeded
 
 #: (shards, replicas) -> minimum speedup over the baseline. Other shapes have no target.

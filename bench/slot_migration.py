@@ -20,7 +20,9 @@ from bench.table import Row, report
 from tests.dataplane import scenes
 from tests.dataplane.servers import LINES, Fleet
 from tests.e2e.harness.probe import SLOTS, layout
-from valkeyctl.dataplane import Member, Plan, Spec, Steps, View, converge, plan, planned_layout
+from valkeyctl.dataplane import Member, Plan, Spec, Steps, View, planned_layout
+from valkeyctl.dataplane.converge import converge
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.steps import MigrateSlots, MoveKeys
 
 SHARDS = 3

@@ -12,21 +12,10 @@ from tests.dataplane import scenes
 from tests.dataplane.faults import Faults
 from tests.dataplane.kept import Kept
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
-from valkeyctl.dataplane import (
-    SLOTS,
-    Done,
-    Migration,
-    Role,
-    SlotSet,
-    Spec,
-    Steps,
-    View,
-    apply,
-    errors,
-    plan,
-    planned_layout,
-)
+from valkeyctl.dataplane import SLOTS, Done, Migration, Role, SlotSet, Spec, Steps, View, errors, planned_layout
+from valkeyctl.dataplane.apply import apply
 from valkeyctl.dataplane.freshness import Freshness, pings_take_s
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.plan_replicas import in_sync
 from valkeyctl.dataplane.slots import union
 

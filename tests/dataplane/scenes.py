@@ -20,17 +20,17 @@ from valkeyctl.dataplane import (
     Spec,
     Steps,
     View,
-    apply,
-    converge,
     errors,
-    observe,
-    plan,
     planned_layout,
-    report,
 )
+from valkeyctl.dataplane.apply import apply
+from valkeyctl.dataplane.converge import converge
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.freshness import Freshness, pings_take_s
+from valkeyctl.dataplane.observe import observe
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.plan_replicas import in_sync
+from valkeyctl.dataplane.report import report
 
 #: It takes seconds; where many tests run on a slow machine, half a minute.
 DEADLINE_S = 90.0

@@ -12,7 +12,9 @@ from tests.dataplane import scenes
 from tests.dataplane.follower import writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.dataplane.test_scale import LAYOUTS, assert_kept, become, declared, fill
-from valkeyctl.dataplane import Done, Member, Plan, Spec, Steps, View, converge, plan
+from valkeyctl.dataplane import Done, Member, Plan, Spec, Steps, View
+from valkeyctl.dataplane.converge import converge
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.plan_introduce import knows
 from valkeyctl.dataplane.steps import Leave
 

@@ -14,8 +14,10 @@ from tests.dataplane import scenes
 from tests.dataplane.follower import writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from tests.dataplane.writer import Writer
-from valkeyctl.dataplane import Member, Plan, Progress, Spec, Steps, View, apply, converge, errors, plan
-from valkeyctl.dataplane.converge import AGAIN
+from valkeyctl.dataplane import Member, Plan, Progress, Spec, Steps, View, errors
+from valkeyctl.dataplane.apply import apply
+from valkeyctl.dataplane.converge import AGAIN, converge
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.plan_roles import leaving_primaries, plan_retreat, plan_roles
 from valkeyctl.dataplane.steps import HandOver
 

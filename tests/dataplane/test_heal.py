@@ -10,7 +10,8 @@ import pytest
 from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
-from valkeyctl.dataplane import Member, Phase, Spec, View, errors, report
+from valkeyctl.dataplane import Member, Phase, Spec, View, errors
+from valkeyctl.dataplane.report import report
 
 SPEC = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
 

@@ -12,7 +12,8 @@ import valkey
 from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import Fleet
-from valkeyctl.dataplane import Credentials, Member, Spec, View, converge
+from valkeyctl.dataplane import Credentials, Member, Spec, View
+from valkeyctl.dataplane.converge import converge
 from valkeyctl.dataplane.holding import (
     COMMANDS_NEEDED_TO_HOLD,
     disk_troubles,

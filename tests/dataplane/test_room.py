@@ -14,7 +14,9 @@ from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.dataplane.test_weigh import fill
-from valkeyctl.dataplane import Member, Spec, View, converge, errors, plan, planned_layout
+from valkeyctl.dataplane import Member, Spec, View, errors, planned_layout
+from valkeyctl.dataplane.converge import converge
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.room_check import RoomCheck
 
 LIMIT = 20 << 20

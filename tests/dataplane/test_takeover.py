@@ -9,7 +9,10 @@ import pytest
 from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import LINES, NODE_TIMEOUT_MS, Fleet
-from valkeyctl.dataplane import Member, Phase, Plan, Spec, Steps, View, converge, errors, plan, report
+from valkeyctl.dataplane import Member, Phase, Plan, Spec, Steps, View, errors
+from valkeyctl.dataplane.converge import converge
+from valkeyctl.dataplane.plan import plan
+from valkeyctl.dataplane.report import report
 from valkeyctl.dataplane.steps import TakeOver
 
 SPEC = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)

@@ -15,19 +15,9 @@ from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet, new_address
 from tests.timeouts import TIMEOUT_S
-from valkeyctl.dataplane import (
-    Absent,
-    Credentials,
-    DirectDialer,
-    Endpoint,
-    Member,
-    Phase,
-    Unreachable,
-    Why,
-    errors,
-    observe,
-    report,
-)
+from valkeyctl.dataplane import Absent, Credentials, DirectDialer, Endpoint, Member, Phase, Unreachable, Why, errors
+from valkeyctl.dataplane.observe import observe
+from valkeyctl.dataplane.report import report
 from valkeyctl.dataplane.view import Outcome
 
 SPEC = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS)

@@ -7,7 +7,8 @@ import time
 from tests.dataplane import scenes
 from tests.dataplane.follower import writing
 from tests.dataplane.servers import Fleet
-from valkeyctl.dataplane import Member, apply
+from valkeyctl.dataplane import Member
+from valkeyctl.dataplane.apply import apply
 from valkeyctl.dataplane.steps import HandOver
 
 SPEC = scenes.spec_of(3, 1, node_timeout_ms=5000, formed=True)

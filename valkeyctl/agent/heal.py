@@ -24,13 +24,13 @@ from valkeyctl.dataplane import (
     Plan,
     Spec,
     View,
-    converge,
     describe_layout,
-    observe,
-    plan,
-    report,
 )
+from valkeyctl.dataplane.converge import converge
 from valkeyctl.dataplane.errors import Interrupted, ValkeyctlError
+from valkeyctl.dataplane.observe import observe
+from valkeyctl.dataplane.plan import plan
+from valkeyctl.dataplane.report import report
 from valkeyctl.dataplane.slots import uncovered
 from valkeyctl.kube.access import Api
 from valkeyctl.kube.blank import with_blank

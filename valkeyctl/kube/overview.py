@@ -20,15 +20,14 @@ from valkeyctl.dataplane import (
     Spec,
     Status,
     View,
-    observe,
     parse_layout,
-    plan,
     planned_layout,
-    report,
 )
 from valkeyctl.dataplane.dataset_report import DatasetReport
 from valkeyctl.dataplane.errors import InvalidSlots, ValkeyctlError
-from valkeyctl.dataplane.observe import PATIENT_TIMEOUT_S
+from valkeyctl.dataplane.observe import PATIENT_TIMEOUT_S, observe
+from valkeyctl.dataplane.plan import plan
+from valkeyctl.dataplane.report import report
 from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.dataplane.upgrade import upgraded_first
 from valkeyctl.dataplane.wording import so_many

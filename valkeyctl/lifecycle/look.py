@@ -8,24 +8,15 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
-from valkeyctl.dataplane import (
-    Done,
-    Endpoint,
-    Member,
-    Report,
-    SlotSet,
-    Steps,
-    View,
-    describe_layout,
-    observe,
-    plan,
-    report,
-)
+from valkeyctl.dataplane import Done, Endpoint, Member, Report, SlotSet, Steps, View, describe_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.fanout import fan_out
 from valkeyctl.dataplane.knowledge import Knowledge
 from valkeyctl.dataplane.links import Links
 from valkeyctl.dataplane.model import MAX_SHARDS
+from valkeyctl.dataplane.observe import observe
+from valkeyctl.dataplane.plan import plan
+from valkeyctl.dataplane.report import report
 from valkeyctl.dataplane.room import Crowded, crowded
 from valkeyctl.dataplane.slots import EMPTY, union
 from valkeyctl.dataplane.steps import HandOver

@@ -5,8 +5,9 @@ from __future__ import annotations
 import time
 from dataclasses import dataclass, replace
 
-from valkeyctl.dataplane import Done, Plan, Spec, Steps, View, plan
+from valkeyctl.dataplane import Done, Plan, Spec, Steps, View
 from valkeyctl.dataplane.loop import SETTLE_S
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.plan_roles import plan_roles
 
 

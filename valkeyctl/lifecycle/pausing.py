@@ -12,7 +12,8 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from valkeyctl.dataplane import Dialer, Endpoint, Member, Plan, Progress, Spec, View, converge
+from valkeyctl.dataplane import Dialer, Endpoint, Member, Plan, Progress, Spec, View
+from valkeyctl.dataplane.converge import converge
 from valkeyctl.dataplane.disks import WRITES_LOG
 from valkeyctl.dataplane.errors import Blocked, DeadlineExceeded, Interrupted, ValkeyctlError
 from valkeyctl.dataplane.holding import disk_troubles, hold_writes, log_troubles, release_writes, tell_settings

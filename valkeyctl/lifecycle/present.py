@@ -6,9 +6,10 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from valkeyctl.dataplane import Dialer, Spec, View, observe, planned_layout
+from valkeyctl.dataplane import Dialer, Spec, View, planned_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import MAX_REPLICAS
+from valkeyctl.dataplane.observe import observe
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.observe import observe as observe_dataset
 from valkeyctl.dataplane.versions import line_of, numbers_of

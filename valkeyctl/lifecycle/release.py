@@ -6,8 +6,9 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 
-from valkeyctl.dataplane import Member, NodeView, Role, SlotSet, Spec, View, member_of_host, observe, planned_layout
+from valkeyctl.dataplane import Member, NodeView, Role, SlotSet, Spec, View, member_of_host, planned_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.observe import observe
 from valkeyctl.dataplane.slots import EMPTY, union
 from valkeyctl.dataplane.steps import counted
 from valkeyctl.dataplane.view import JobState

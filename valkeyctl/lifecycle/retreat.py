@@ -6,7 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from valkeyctl.dataplane import Member, Progress, converge
+from valkeyctl.dataplane import Member, Progress
+from valkeyctl.dataplane.converge import converge
 from valkeyctl.dataplane.errors import Blocked, DeadlineExceeded, ValkeyctlError
 from valkeyctl.dataplane.plan_roles import leaving_primaries, plan_retreat
 from valkeyctl.kube.directory import Directory

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from valkeyctl.dataplane import Done, Spec, View, plan
+from valkeyctl.dataplane import Done, Spec, View
 from valkeyctl.dataplane.knowledge import Knowledge
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.plan_handover import is_fit, owner_of
 from valkeyctl.dataplane.shards import decide_shards
 from valkeyctl.kube.nodes import Placement, placement_of

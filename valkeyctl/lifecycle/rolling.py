@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from valkeyctl.dataplane import Blocked, Done, Member, NodeView, Plan, Spec, View, plan
+from valkeyctl.dataplane import Blocked, Done, Member, NodeView, Plan, Spec, View
 from valkeyctl.dataplane.knowledge import Knowledge
-from valkeyctl.dataplane.plan import Steps
+from valkeyctl.dataplane.plan import Steps, plan
 from valkeyctl.dataplane.plan_handover import can_hand_over, owner_of
 from valkeyctl.dataplane.plan_replicas import lag_bytes
 from valkeyctl.dataplane.shards import Shard, decide_shards, owns_nothing

@@ -9,8 +9,9 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from valkeyctl.dataplane import Done, Plan, Spec, Steps, View, plan
+from valkeyctl.dataplane import Done, Plan, Spec, Steps, View
 from valkeyctl.dataplane.errors import Blocked
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.steps import Wait
 from valkeyctl.dataplane.upgrade import upgraded_first
 from valkeyctl.lifecycle.moving_roles import MovingRoles

@@ -8,23 +8,13 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from valkeyctl.dataplane import (
-    Phase,
-    Plan,
-    Progress,
-    Report,
-    Spec,
-    Status,
-    View,
-    converge,
-    describe_layout,
-    observe,
-    report,
-)
+from valkeyctl.dataplane import Phase, Plan, Progress, Report, Spec, Status, View, describe_layout
+from valkeyctl.dataplane.converge import converge
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.knowledge import Knowledge
-from valkeyctl.dataplane.report import DISKS
+from valkeyctl.dataplane.observe import observe
+from valkeyctl.dataplane.report import DISKS, report
 from valkeyctl.dataplane.room_check import RoomCheck
 from valkeyctl.dataplane.versions import numbers_of
 from valkeyctl.dataplane.wording import so_many

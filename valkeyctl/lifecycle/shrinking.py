@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from valkeyctl.dataplane import Layout, Spec, observe, planned_layout
+from valkeyctl.dataplane import Layout, Spec, planned_layout
 from valkeyctl.dataplane.errors import Blocked
+from valkeyctl.dataplane.observe import observe
 from valkeyctl.dataplane.room_check import RoomCheck
 from valkeyctl.kube.directory import Directory
 from valkeyctl.kube.status import read_status

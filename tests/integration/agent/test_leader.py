@@ -21,7 +21,8 @@ from tests.unit.kube.pods_made import PODS, pod
 from valkeyctl.agent import heal
 from valkeyctl.agent.rights import rules
 from valkeyctl.agent.turns import End, Turn
-from valkeyctl.dataplane import Done, Member, Spec, describe_layout, plan, planned_layout
+from valkeyctl.dataplane import Done, Member, Spec, describe_layout, planned_layout
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.kube.errors import ApiError
 from valkeyctl.kube.holder import this_process
 from valkeyctl.kube.labels import ROLE_LABEL

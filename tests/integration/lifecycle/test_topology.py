@@ -19,8 +19,9 @@ from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pods_made import PODS, SETS, pod, unschedulable, waiting, workload
 from tests.unit.kube.test_objects import owned
-from valkeyctl.dataplane import Credentials, DirectDialer, Member, SlotSet, Spec, View, observe, planned_layout
+from valkeyctl.dataplane import Credentials, DirectDialer, Member, SlotSet, Spec, View, planned_layout
 from valkeyctl.dataplane.errors import Interrupted, ValkeyctlError
+from valkeyctl.dataplane.observe import observe
 from valkeyctl.kube.access import connect
 from valkeyctl.kube.declared import read_declared
 from valkeyctl.kube.errors import LeaseHeld

@@ -11,7 +11,9 @@ from tests.dataplane import scenes
 from tests.dataplane.writer import Writer
 from tests.integration.lifecycle.test_rollout import GOOD, STATUS, Stage, prepared, stages
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.dataplane import Done, Member, Plan, Spec, View, converge, plan, planned_layout
+from valkeyctl.dataplane import Done, Member, Plan, Spec, View, planned_layout
+from valkeyctl.dataplane.converge import converge
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.lifecycle.account import ConvergeFailed
 from valkeyctl.lifecycle.prepare import PrepareProvider
 from valkeyctl.lifecycle.topology import TopologyProvider

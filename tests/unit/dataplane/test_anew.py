@@ -10,7 +10,8 @@ from tests.unit.dataplane.test_moves import formed, target
 from tests.unit.dataplane.test_properties import finish
 from tests.unit.dataplane.views import change
 from tests.unit.dataplane.world import PHASES, World
-from valkeyctl.dataplane import Blocked, Done, Member, SlotSet, Spec, Steps, plan, planned_layout
+from valkeyctl.dataplane import Blocked, Done, Member, SlotSet, Spec, Steps, planned_layout
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.steps import (
     Action,
     AssignSlots,

@@ -9,7 +9,8 @@ import pytest
 from tests.unit.dataplane import views
 from tests.unit.dataplane.views import S00, S01, S11, S20, S21, SPEC, change, formed
 from tests.unit.dataplane.world import World
-from valkeyctl.dataplane import Member, Role, SlotSet, Spec, Steps, plan, planned_layout
+from valkeyctl.dataplane import Member, Role, SlotSet, Spec, Steps, planned_layout
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.steps import AssignSlots, Forget, HandOver, LeaveStrangers, Replicate
 from valkeyctl.dataplane.view import Job, JobState, View
 

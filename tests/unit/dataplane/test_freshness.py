@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 
 from tests.unit.dataplane.views import S00, S01, S10, SPEC, change, change_peers, formed
-from valkeyctl.dataplane import Done, Member, Steps, View, plan
+from valkeyctl.dataplane import Done, Member, Steps, View
 from valkeyctl.dataplane import freshness as module
 from valkeyctl.dataplane.freshness import Freshness, pings_take_s
+from valkeyctl.dataplane.plan import plan
 
 TAKE_S = pings_take_s(SPEC)
 

@@ -10,10 +10,10 @@ from tests.unit.dataplane import views
 from tests.unit.dataplane.views import DOWN, S00, S01, S10, S11, S20, S21, SPEC, absent, change, change_peers, formed
 from tests.unit.dataplane.world import World
 from valkeyctl.dataplane import Done, Member, Phase, Role, SlotSet, Steps, View, planned_layout
-from valkeyctl.dataplane import plan as plan_of
-from valkeyctl.dataplane import report as report_of
 from valkeyctl.dataplane.model import Spec
+from valkeyctl.dataplane.plan import plan as plan_of
 from valkeyctl.dataplane.plan_roles import leaving_primaries, plan_retreat, plan_roles
+from valkeyctl.dataplane.report import report as report_of
 from valkeyctl.dataplane.steps import Forget, HandOver, Remind, describe_all
 
 WANTED = replace(SPEC, formed=True, primaries={0: 1, 2: 1})

@@ -8,7 +8,8 @@ import pytest
 
 from tests.unit.dataplane.test_moves import formed, target
 from tests.unit.dataplane.views import change, change_peers
-from valkeyctl.dataplane import Member, SlotSet, Spec, Steps, View, plan, planned_layout
+from valkeyctl.dataplane import Member, SlotSet, Spec, Steps, View, planned_layout
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.steps import Action, MigrateSlots, MoveKeys, Remind
 from valkeyctl.dataplane.view import Peer
 

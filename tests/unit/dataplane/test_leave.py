@@ -11,8 +11,9 @@ from tests.unit.dataplane.test_moves import formed, target
 from tests.unit.dataplane.test_properties import advance, finish
 from tests.unit.dataplane.views import add_peer, change_all, change_peers, endpoint
 from tests.unit.dataplane.world import World
-from valkeyctl.dataplane import Blocked, Done, Member, Spec, Steps, Unreachable, Why, plan, planned_layout
+from valkeyctl.dataplane import Blocked, Done, Member, Spec, Steps, Unreachable, Why, planned_layout
 from valkeyctl.dataplane.knowledge import PATIENCE_S
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.slots import EMPTY
 from valkeyctl.dataplane.steps import Forget, MigrateSlots
 from valkeyctl.dataplane.view import View

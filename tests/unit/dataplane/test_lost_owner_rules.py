@@ -6,7 +6,8 @@ from dataclasses import replace
 
 from tests.unit.dataplane import views
 from tests.unit.dataplane.views import DOWN, S00, S01, S10, S11, S20, S21, SPEC, absent, change, formed
-from valkeyctl.dataplane import Steps, plan
+from valkeyctl.dataplane import Steps
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.steps import AssignSlots, Forget, Promote, Replicate
 
 

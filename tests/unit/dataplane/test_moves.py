@@ -25,12 +25,12 @@ from valkeyctl.dataplane import (
     Steps,
     View,
     describe_layout,
-    plan,
     plan_moves,
     planned_layout,
-    report,
 )
 from valkeyctl.dataplane.model import Member, Migration
+from valkeyctl.dataplane.plan import plan
+from valkeyctl.dataplane.report import report
 from valkeyctl.dataplane.slots import slots_moved, union
 from valkeyctl.dataplane.steps import MigrateSlots, MoveKeys
 from valkeyctl.dataplane.view import Job, JobState

@@ -14,20 +14,9 @@ from hypothesis import strategies as st
 
 from tests.budget import examples
 from tests.unit.dataplane.world import World
-from valkeyctl.dataplane import (
-    Blocked,
-    Done,
-    Layout,
-    Member,
-    Phase,
-    Role,
-    SlotSet,
-    Spec,
-    Steps,
-    plan,
-    planned_layout,
-    report,
-)
+from valkeyctl.dataplane import Blocked, Done, Layout, Member, Phase, Role, SlotSet, Spec, Steps, planned_layout
+from valkeyctl.dataplane.plan import plan
+from valkeyctl.dataplane.report import report
 
 MOST_ROUNDS = 60
 MAJORITY_LOST = "primaries are gone for good"

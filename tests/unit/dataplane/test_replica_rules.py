@@ -8,8 +8,9 @@ import pytest
 
 from tests.unit.dataplane import views
 from tests.unit.dataplane.views import DOWN, S00, S01, S20, S21, SPEC, change, formed
-from valkeyctl.dataplane import Done, Role, SlotSet, parse_layout, plan
-from valkeyctl.dataplane import report as report_of
+from valkeyctl.dataplane import Done, Role, SlotSet, parse_layout
+from valkeyctl.dataplane.plan import plan
+from valkeyctl.dataplane.report import report as report_of
 from valkeyctl.dataplane.steps import Detach, Replicate
 from valkeyctl.dataplane.view import ReplicaLink
 

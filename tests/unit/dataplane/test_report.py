@@ -8,8 +8,9 @@ import pytest
 
 from tests.unit.dataplane import views
 from tests.unit.dataplane.views import S01, S10, SPEC, change, formed
-from valkeyctl.dataplane import Done, Member, Phase, SlotSet, Status, plan
-from valkeyctl.dataplane import report as report_of
+from valkeyctl.dataplane import Done, Member, Phase, SlotSet, Status
+from valkeyctl.dataplane.plan import plan
+from valkeyctl.dataplane.report import report as report_of
 
 
 def test_at_the_goal_there_is_nothing_to_do() -> None:

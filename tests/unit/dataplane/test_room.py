@@ -9,9 +9,10 @@ import pytest
 
 from tests.unit.dataplane.test_properties import finish
 from tests.unit.dataplane.views import absent, change, formed
-from valkeyctl.dataplane import Blocked, Done, Layout, Member, Spec, View, plan, planned_layout
+from valkeyctl.dataplane import Blocked, Done, Layout, Member, Spec, View, planned_layout
 from valkeyctl.dataplane.knowledge import Knowledge
 from valkeyctl.dataplane.memory import Memory, memory_of
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.room import Crowded, crowded, fits_anyway, refusal, warning
 from valkeyctl.dataplane.slots import SlotSet
 

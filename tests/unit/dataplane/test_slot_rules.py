@@ -8,9 +8,10 @@ import pytest
 
 from tests.unit.dataplane import views
 from tests.unit.dataplane.views import S00, S01, S10, S11, S20, SPEC, absent, change, formed
-from valkeyctl.dataplane import Done, Member, Role, SlotSet, parse_layout, plan, plan_moves
-from valkeyctl.dataplane import report as report_of
+from valkeyctl.dataplane import Done, Member, Role, SlotSet, parse_layout, plan_moves
 from valkeyctl.dataplane.model import Migration
+from valkeyctl.dataplane.plan import plan
+from valkeyctl.dataplane.report import report as report_of
 from valkeyctl.dataplane.steps import AssignSlots, CloseSlot, DropSlots, Introduce, MigrateSlots, MoveKeys
 
 FORMED = replace(SPEC, formed=True)

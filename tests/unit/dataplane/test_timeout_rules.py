@@ -6,7 +6,8 @@ from dataclasses import replace
 
 from tests.unit.dataplane import views
 from tests.unit.dataplane.views import DOWN, S00, S01, S21, SPEC, absent, change, formed
-from valkeyctl.dataplane import Done, plan
+from valkeyctl.dataplane import Done
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.steps import SetNodeTimeout
 
 TIMED = replace(SPEC, node_timeout_ms=15000)

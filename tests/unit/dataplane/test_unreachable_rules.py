@@ -8,7 +8,8 @@ import pytest
 
 from tests.unit.dataplane import views
 from tests.unit.dataplane.views import S00, S01, S21, SPEC, absent, change_peers, formed
-from valkeyctl.dataplane import SlotSet, Why, plan
+from valkeyctl.dataplane import SlotSet, Why
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.steps import AssignSlots, Forget
 
 

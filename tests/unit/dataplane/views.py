@@ -17,9 +17,9 @@ from valkeyctl.dataplane import (
     Unreachable,
     View,
     Why,
-    plan,
     planned_layout,
 )
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.steps import Action
 from valkeyctl.dataplane.view import Peer, ReplicaLink
 

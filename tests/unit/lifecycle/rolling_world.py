@@ -6,7 +6,8 @@ from dataclasses import dataclass, field, replace
 
 from tests.unit.dataplane.views import formed
 from tests.unit.dataplane.world import Unsafe, World
-from valkeyctl.dataplane import Member, Plan, Spec, Steps, plan, planned_layout
+from valkeyctl.dataplane import Member, Plan, Spec, Steps, planned_layout
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.plan_roles import plan_roles
 from valkeyctl.dataplane.upgrade import upgraded_first
 from valkeyctl.lifecycle.roll_steps import Finished, PodState, Replace

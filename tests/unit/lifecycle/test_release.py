@@ -14,20 +14,9 @@ from tests.unit.dataplane.world import World
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pods_made import PODS, SETS, pod, workload
 from tests.unit.kube.test_objects import owned
-from valkeyctl.dataplane import (
-    Done,
-    Endpoint,
-    Member,
-    NodeView,
-    Role,
-    SlotSet,
-    Spec,
-    Steps,
-    View,
-    plan,
-    planned_layout,
-)
+from valkeyctl.dataplane import Done, Endpoint, Member, NodeView, Role, SlotSet, Spec, Steps, View, planned_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.kube.errors import ApiUnreachable
 from valkeyctl.kube.status import InstanceStatus
 from valkeyctl.lifecycle.props import Place

@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 
 from tests.unit.dataplane.views import absent, change, formed, unreachable
 from tests.unit.lifecycle.rolling_world import Scene, scene, spec_of
-from valkeyctl.dataplane import Member, SlotSet, Spec, Steps, View, plan, planned_layout
+from valkeyctl.dataplane import Member, SlotSet, Spec, Steps, View, planned_layout
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.lifecycle.forecast import forecast
 from valkeyctl.lifecycle.roll_steps import Await, Finished, PodState, Refuse, Replace
 from valkeyctl.lifecycle.rolling import MoveRoles, Next, Terms, at_risk, plan_roll

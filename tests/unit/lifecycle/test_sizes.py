@@ -6,8 +6,9 @@ from tests.unit.dataplane.test_properties import advance, finish
 from tests.unit.dataplane.world import World
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pods_made import SETS, workload
-from valkeyctl.dataplane import Absent, Member, Spec, Steps, View, plan, planned_layout
+from valkeyctl.dataplane import Absent, Member, Spec, Steps, View, planned_layout
 from valkeyctl.dataplane.knowledge import Knowledge
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.kube.access import connect
 from valkeyctl.kube.directory import Directory
 from valkeyctl.lifecycle.sizes import make_room, put_back_sizes, shards_that_left

@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 
 from tests.unit.dataplane.views import absent, change, formed
 from tests.unit.lifecycle.rolling_world import spec_of
-from valkeyctl.dataplane import Done, Member, Steps, plan
+from valkeyctl.dataplane import Done, Member, Steps
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.steps import HandOver
 from valkeyctl.dataplane.view import ReplicaLink
 from valkeyctl.kube.nodes import Placement

@@ -11,7 +11,8 @@ from tests.unit.dataplane.test_properties import some_of
 from tests.unit.dataplane.views import change_all
 from tests.unit.dataplane.world import PHASES
 from tests.unit.lifecycle.rolling_world import Scene, scene, spec_of
-from valkeyctl.dataplane import Done, Member, SlotSet, Spec, Steps, plan, planned_layout
+from valkeyctl.dataplane import Done, Member, SlotSet, Spec, Steps, planned_layout
+from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.steps import MigrateSlots, MoveKeys
 from valkeyctl.dataplane.upgrade import upgraded_first
 from valkeyctl.lifecycle.roll_steps import Finished, PodState
