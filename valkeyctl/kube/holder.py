@@ -83,7 +83,7 @@ def locked_holder(purpose: str) -> Generator[Holder, None, None]:
             cleanup.enter_context(file)
             _lock(file)
         except OSError:
-            cleanup.close()  # An unlocked file would make a live holder look dead.
+            cleanup.close()  # An unlocked file would make a live holder appear dead.
         yield holder
 
 
@@ -108,7 +108,7 @@ def _lock_path(token: str) -> Path:
 
 
 def _lock(file: BinaryIO) -> None:
-    """Lock the file exclusively until it is closed. Raises OSError at once if it is locked already."""
+    """Lock the file exclusively until it is closed. Raises OSError immediately if it is already locked."""
     if sys.platform == "win32":
         msvcrt.locking(file.fileno(), msvcrt.LK_NBLCK, 1)
     else:

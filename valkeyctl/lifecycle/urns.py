@@ -2,7 +2,7 @@
 
 Our resources have fixed object names, and a create adopts existing objects. Pulumi can therefore create a resource and
 then delete its predecessor, which names the same objects: under two URNs when a component moves to another parent, and
-under one URN with `pulumi up --replace` or `pulumi state taint`. A delete request does not say what the program
+under one URN with `pulumi up --replace` or `pulumi state taint`. A delete request does not include what the program
 declares, so the provider process records the `read` and `check` requests that it has served.
 """
 
