@@ -73,6 +73,7 @@ def test_prepare_refuses_at_preview_and_before_the_first_write(fake: FakeApi) ->
     assert {method for method, _ in fake.seen} == {"GET"}
 
 
-def test_an_instance_on_an_old_one_can_still_be_destroyed(fake: FakeApi) -> None:
+def test_an_instance_on_an_old_one_can_still_be_destroyed(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("valkeyctl.lifecycle.provider.requested_urn", lambda: "urn:pulumi:test::test::Prepare::test")
     tells(fake, {"gitVersion": "v1.28.15"})
     PrepareProvider().delete("valkey/sessions", props(fake, objects=OBJECTS))
