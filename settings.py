@@ -193,16 +193,10 @@ def _told(error: ValidationError, hidden: set[str], raw: Mapping[str, Any]) -> l
 
     # A value that came from secret defaults is shown nowhere, whichever instance it went into.
     hide = hidden | {"instances"} if "defaults" in hidden else hidden
-    lines: list[str] = []
-    for line in tell(error, StackConfig, "", hide=hide, written_at=written_at):
-        if line.startswith("instances: is required"):
-            example = f"pulumi config set --path {PROJECT}:instances.sessions.shards 3"
-            lines.append(
-                f"{PROJECT}:instances: no instance is declared; try `{example}`, or `pulumi destroy` to delete all"
-            )
-        else:
-            lines.append(f"{PROJECT}:{line}")
-    return lines
+    example = f"pulumi config set --path {PROJECT}:instances.sessions.shards 3"
+    no_instances = f"no instance is declared; try `{example}`, or `pulumi destroy` to delete all"
+    lines = tell(error, StackConfig, "", hide=hide, written_at=written_at, if_missing={("instances",): no_instances})
+    return [f"{PROJECT}:{line}" for line in lines]
 
 
 def _foreign(key: str) -> str:

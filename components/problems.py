@@ -86,19 +86,25 @@ def tell(
     *,
     hide: Collection[str] = (),
     written_at: Callable[[Path], Path] = lambda path: path,
+    if_missing: Mapping[Path, str] | None = None,
 ) -> list[str]:
     """One line for each error: `<root>.<path> = <value>: <reason>`, sorted by path.
 
     `hide`: first keys of paths below which no value is shown. Those that may be passwords never are.
     `written_at`: where a person wrote what the model has at a path.
+    `if_missing`: for each path, the reason to report instead of the default one if that required key is absent.
     """
     lines: set[tuple[str, str]] = set()
     for detail in error.errors(include_url=False):
         # pydantic marks an error of a mapping's key, as against its value, by one more part.
         path = tuple(part for part in detail["loc"] if part != "[key]")
         hidden = any(part in hide for part in path[:1]) or _may_be_secret(model, path, detail["input"])
-        shown = "" if detail["type"] == "missing" else _value(detail["input"], hide=hidden)
-        lines.add((render_path(root, written_at(path)), f"{shown}: {_reason(detail, model, hide=hidden)}"))
+        reason = _reason(detail, model, hide=hidden)
+        if detail["type"] == "missing":
+            shown, reason = "", (if_missing or {}).get(path, reason)
+        else:
+            shown = _value(detail["input"], hide=hidden)
+        lines.add((render_path(root, written_at(path)), f"{shown}: {reason}"))
     return in_order(path + rest for path, rest in lines)
 
 

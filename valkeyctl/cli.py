@@ -19,7 +19,6 @@ from valkeyctl.dataplane import Condition, Phase, Status
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.wording import so_many
 from valkeyctl.kube.access import Api, connect, path_of
-from valkeyctl.kube.dataset_overview import STOP
 from valkeyctl.kube.member_overview import MemberOverview, SentinelOverview
 from valkeyctl.kube.overview import Found, Overview, find_instances, overviews, wrong
 
@@ -84,7 +83,7 @@ def status(
         Console(stderr=True, soft_wrap=True).print(Text(f"error: {error}", style="red"))
         raise typer.Exit(_NOTHING if exit_code else 1) from None
     if as_json:
-        sys.stdout.write(json.dumps([_camel(asdict(one)) for one in seen], indent=2) + "\n")
+        sys.stdout.write(json.dumps([_as_json(one) for one in seen], indent=2) + "\n")
     else:
         _print(seen, nothing=_nothing(api, every, namespace, instance, stack))
     if exit_code:
@@ -135,6 +134,13 @@ def _is_missing(api: Api, namespace: str) -> bool:
     with suppress(ValkeyctlError):
         return api.find(path_of("v1", "namespaces", None, namespace)) is None
     return False
+
+
+def _as_json(one: Overview) -> Any:
+    """Return an instance as `status --json` prints it, without the fields that only select what to display."""
+    fields = {**asdict(one), "todo": [line.text for line in one.todo]}
+    del fields["failure_by_agent"]
+    return _camel(fields)
 
 
 def _camel(value: Any) -> Any:
@@ -220,19 +226,20 @@ def _remarks(one: Overview) -> list[tuple[str, str]]:
     before = f"last seen {one.observed_at}: " if one.observed_at else ""
     remarks += [(f"{before}{line}", "yellow") for line in _amiss(one)]
     if one.failure:
-        remarks.append((f"{_whose(one.failure_of)}: {one.failure}", "red"))
+        heading = f"{one.failure_of} could not heal it" if one.failure_by_agent else "the last `up` failed"
+        remarks.append((f"{heading}: {one.failure}", "red"))
     if one.advice:
         remarks.append(("what to do:", "cyan"))
         remarks += [(f"  {line}", "cyan") for line in one.advice]
     if one.busy:
         remarks.append((f"being worked on by {one.busy}", "cyan"))
         # What takes a person whoever works on it can't do.
-        remarks += [(f"that will {line}", "yellow") for line in one.todo if line.startswith(STOP)]
+        remarks += [(f"that will {line.text}", "yellow") for line in one.todo if line.blocked]
     elif one.todo:
         remarks.append(("`pulumi up` would:", "cyan"))
         # What takes a person stands behind all else, and nowhere but here.
-        shown = [line for number, line in enumerate(one.todo) if number < _TODO_SHOWN or line.startswith(STOP)]
-        remarks += [(f"  {line}", "cyan") for line in shown]
+        shown = [line for number, line in enumerate(one.todo) if number < _TODO_SHOWN or line.blocked]
+        remarks += [(f"  {line.text}", "cyan") for line in shown]
         if len(one.todo) > len(shown):
             remarks.append((f"  … and {len(one.todo) - len(shown)} more", "cyan"))
     return remarks
@@ -255,10 +262,3 @@ def _amiss(one: Overview) -> Iterator[str]:
 def _is_told_besides(ready: Condition, one: Overview, others: bool) -> bool:  # noqa: FBT001
     """Whether the condition Ready only sums up what stands below: what `up` would do, or `others`, which are wrong."""
     return bool(one.todo and not one.busy) or (others and ready.reason != "Blocked")
-
-
-def _whose(failure_of: str) -> str:
-    """The beginning of the sentence about a failure."""
-    if not failure_of:
-        return "the last work on it failed"
-    return "the last `up` failed" if failure_of.startswith("up ") else f"{failure_of} could not heal it"

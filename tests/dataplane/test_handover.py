@@ -136,7 +136,7 @@ def test_a_handover_that_servers_give_up_is_told_as_such_and_asked_for_again(lin
             return what
 
         def listen(progress: Progress) -> None:
-            told.extend(line for line in progress.new if "role over" in line)
+            told.extend(step.message for step in progress.new if step.step_type is HandOver)
             if busy.ident and not busy.is_alive():
                 fleet.ask(heir, "CONFIG", "SET", "cluster-manual-failover-timeout", 5000)
 

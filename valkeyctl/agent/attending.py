@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from valkeyctl.agent.runtime import Runtime
 from valkeyctl.dataplane import Condition, Endpoint, Member, Phase, Progress
 from valkeyctl.dataplane.errors import Interrupted
+from valkeyctl.dataplane.steps import TakeOver
 from valkeyctl.dataplane.wording import so_many
 from valkeyctl.kube.access import Api
 from valkeyctl.kube.errors import KubeError
@@ -16,7 +17,7 @@ from valkeyctl.kube.events import Recorder
 from valkeyctl.kube.lease import Lease
 from valkeyctl.kube.named_directory import NamedDirectory
 from valkeyctl.kube.pods import pod_facts
-from valkeyctl.kube.status import InstanceStatus, write_seen
+from valkeyctl.kube.status import FailureDetails, InstanceStatus, write_seen
 from valkeyctl.kube.trouble import pod_conditions, trouble
 
 LOOK_AGAIN_S = 2.0
@@ -69,9 +70,9 @@ class Attending:
     def progress(self, now: Progress) -> None:
         """Tell what was done."""
         self.done = now.done
-        for line in now.new:
-            (self.runtime.log.warning if "TAKE OVER" in line else self.runtime.log.info)(SOURCE, line)
-            self._events().step(line)
+        for step in now.new:
+            (self.runtime.log.warning if step.step_type is TakeOver else self.runtime.log.info)(SOURCE, step.message)
+            self._events().step(step.message, step.shards)
 
     def tell(self, seen: InstanceStatus, why_not: str, failure: str, *, begun: bool = False) -> None:
         """Write what was seen into the status, and an Event where that is news. What can't be told stops nothing.
@@ -87,6 +88,7 @@ class Attending:
             done=self.done or self.before.done,
             failure=failure,
             failure_of=whose if failure else "",
+            failure_details=self.before.failure_details if begun else FailureDetails(by_agent=True),
             observed_at="",
             observer=self._who,
         )

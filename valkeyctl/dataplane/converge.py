@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.apply import apply_all
@@ -23,6 +23,7 @@ from valkeyctl.dataplane.progress import MoveClock, Progress, Teller, told
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, union
 from valkeyctl.dataplane.steps import (
     Action,
+    CompletedStep,
     HandOver,
     Introduce,
     MigrateSlots,
@@ -32,7 +33,7 @@ from valkeyctl.dataplane.steps import (
     Step,
     Wait,
     counted,
-    describe_all,
+    summarize_steps,
 )
 from valkeyctl.dataplane.translate import where
 from valkeyctl.dataplane.view import Job, JobState, NodeView, Role, View
@@ -129,7 +130,7 @@ class _Run:
             what = self.decide(self.spec, view)
             self._follow_moves(what, view)
             if isinstance(what, Done):
-                self.teller.say(READY, ())
+                self.teller.say(READY, (), ready=True)
                 return view
             if isinstance(what, Blocked):
                 self._wait_blocked(what, view)
@@ -156,16 +157,16 @@ class _Run:
             self._count_failure(step, error)
         self._give_up_when_hopeless(what, view)
 
-    def _told_as_done(self, done: Sequence[Action], view: View) -> tuple[str, ...]:
+    def _told_as_done(self, done: Sequence[Action], view: View) -> tuple[CompletedStep, ...]:
         """What was done, line by line, so that nothing that came to nothing reads as a success."""
         self.asked = {step for step in self.asked if not _is_primary(step.member, view)}
         again = [step for step in done if step in self.asked]
         self.asked |= {step for step in done if isinstance(step, Promote | HandOver)}
-        often = describe_all(step for step in done if isinstance(step, DONE_OFTEN))
+        often = summarize_steps(step for step in done if isinstance(step, DONE_OFTEN))
         return (
-            *describe_all(step for step in done if not isinstance(step, DONE_OFTEN) and step not in again),
-            *(f"{step.describe()}{AGAIN}" for step in again),
-            *(line for line in often if line not in self.teller.done),
+            *summarize_steps(step for step in done if not isinstance(step, DONE_OFTEN) and step not in again),
+            *(replace(step.completed(), message=f"{step.describe()}{AGAIN}") for step in again),
+            *(step for step in often if step.message not in self.teller.done),
         )
 
     def _follow_moves(self, what: Plan, view: View) -> None:
@@ -251,8 +252,12 @@ class _Run:
         blocked = what.blocked if isinstance(what, Steps) else what
         missing = "; ".join(waits[:10]) or "; ".join(what.describe()[:10] if isinstance(what, Steps) else ())
         parts = [missing, blocked.reason if isinstance(blocked, Blocked) else ""]
+        pending = ". ".join(part for part in parts if part)
+        listed = what.waits[:10] if isinstance(what, Steps) else ()
         raise errors.DeadlineExceeded(
-            f"the declared state wasn't reached in time. {'. '.join(part for part in parts if part)}",
+            f"the declared state wasn't reached in time. {pending}",
+            pending=pending,
+            wait_reasons=frozenset(wait.reason for wait in listed),
             where=self.spec.instance,
             remedy=blocked.remedy if isinstance(blocked, Blocked) else "",
             view=view,

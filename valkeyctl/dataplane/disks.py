@@ -6,9 +6,16 @@ Pure, and light to import.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from enum import StrEnum
 
-NO_SNAPSHOT = "the last snapshot couldn't be written"
-WRITES_LOG = "its append-only file is still being written"
+
+class DiskProblem(StrEnum):
+    """A persistence problem that `INFO persistence` reports. The values are for display; compare with the members."""
+
+    AOF_WRITE_FAILED = "the append-only file couldn't be written to"
+    AOF_DISABLED = "it writes no append-only file yet"
+    AOF_REWRITING = "its append-only file is still being written"
+    RDB_SAVE_FAILED = "the last snapshot couldn't be written"
 
 
 def disk_trouble(facts: Mapping[str, str], *, snapshots: bool = True) -> str:
@@ -18,8 +25,8 @@ def disk_trouble(facts: Mapping[str, str], *, snapshots: bool = True) -> str:
     server isn't told to take any: then nothing is refused because of it.
     """
     if facts.get("aof_enabled", "0") == "1" and facts.get("aof_last_write_status", "ok") != "ok":
-        return "the append-only file couldn't be written to"
-    return NO_SNAPSHOT if snapshots and facts.get("rdb_last_bgsave_status", "ok") != "ok" else ""
+        return DiskProblem.AOF_WRITE_FAILED
+    return DiskProblem.RDB_SAVE_FAILED if snapshots and facts.get("rdb_last_bgsave_status", "ok") != "ok" else ""
 
 
 def trouble_of_heir(heir: str, primary: str) -> str:
@@ -42,8 +49,8 @@ def log_trouble(facts: Mapping[str, str]) -> str:
     there is none to start with.
     """
     if facts.get("aof_enabled", "0") != "1":
-        return "it writes no append-only file yet"
-    return WRITES_LOG if writes_log(facts) else ""
+        return DiskProblem.AOF_DISABLED
+    return DiskProblem.AOF_REWRITING if writes_log(facts) else ""
 
 
 def writes_log(facts: Mapping[str, str]) -> bool:

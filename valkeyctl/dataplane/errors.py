@@ -24,6 +24,11 @@ node or one plan; the classes here are raised, and are reached as `errors.Unreac
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from valkeyctl.dataplane.steps import WaitReason
+
 
 class ValkeyctlError(Exception):
     """What is wrong, where, and what to do.
@@ -38,9 +43,13 @@ class ValkeyctlError(Exception):
         self.where = where
         self.remedy = remedy
 
+    @property
+    def message(self) -> str:
+        """The text of the error without its location."""
+        return f"{self.what.rstrip('.')}. {self.remedy}" if self.remedy else self.what
+
     def __str__(self) -> str:
-        text = f"{self.where}: {self.what}" if self.where else self.what
-        return f"{text.rstrip('.')}. {self.remedy}" if self.remedy else text
+        return f"{self.where}: {self.message}" if self.where else self.message
 
 
 class InvalidSlots(ValkeyctlError, ValueError):
@@ -112,7 +121,26 @@ class Blocked(_ConvergeEnded):
 
 
 class DeadlineExceeded(_ConvergeEnded):
-    """The declared state wasn't reached in time; the text says who and what is missing."""
+    """The desired state was not reached in time.
+
+    `pending` describes what was still outstanding, for callers that write their own message; it defaults to `what`.
+    `wait_reasons` are the reasons of the waits that it lists.
+    """
+
+    def __init__(
+        self,
+        what: str,
+        *,
+        where: str = "",
+        remedy: str = "",
+        view: object = None,
+        done: tuple[str, ...] = (),
+        pending: str = "",
+        wait_reasons: frozenset[WaitReason] = frozenset(),
+    ) -> None:
+        super().__init__(what, where=where, remedy=remedy, view=view, done=done)
+        self.pending = pending or what
+        self.wait_reasons = wait_reasons
 
 
 class Interrupted(_ConvergeEnded):

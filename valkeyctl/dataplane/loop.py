@@ -109,7 +109,7 @@ class _Run(Generic[ViewT, StepT]):
             view = self.work.look()
             what = self.work.decide(view)
             if isinstance(what, Done):
-                self.teller.say(READY, ())
+                self.teller.say(READY, (), ready=True)
                 return view
             if isinstance(what, Blocked):
                 self._wait_blocked(what, view)
@@ -133,7 +133,7 @@ class _Run(Generic[ViewT, StepT]):
             failed = self.work.carry_out(due)
             # From its end: a step that took long has had no time to settle yet.
             self.taken_at.update(dict.fromkeys(due, time.monotonic()))
-        done = tuple(step.describe() for step in due if step not in failed)
+        done = tuple(step.completed() for step in due if step not in failed)
         self.teller.say(self._summary(what, view), waiting, new=done)
         for step, error in failed.items():
             self.teller.say(f"{step.describe()}: {error}", waiting)
@@ -183,8 +183,12 @@ class _Run(Generic[ViewT, StepT]):
         named += [f"{step.describe()} failed: {error.what}" for step, error in self.hopeless.items()]
         missing = "; ".join(named[:10]) or "; ".join(what.describe()[:10] if isinstance(what, Round) else ())
         parts = [missing, blocked.reason if blocked else ""]
+        pending = ". ".join(part for part in parts if part)
+        listed = what.waits[:10] if isinstance(what, Round) else ()
         raise errors.DeadlineExceeded(
-            f"the declared state wasn't reached in time. {'. '.join(part for part in parts if part)}",
+            f"the declared state wasn't reached in time. {pending}",
+            pending=pending,
+            wait_reasons=frozenset(wait.reason for wait in listed),
             where=self.work.name,
             remedy=blocked.remedy if blocked else "",
             view=view,

@@ -8,7 +8,7 @@ from typing import Protocol, TypeVar
 
 from valkeyctl.dataplane import errors, wire
 from valkeyctl.dataplane.dial import Dialer
-from valkeyctl.dataplane.disks import NO_SNAPSHOT
+from valkeyctl.dataplane.disks import DiskProblem
 from valkeyctl.dataplane.links import Links
 from valkeyctl.dataplane.model import Endpoint, Member, Spec, member_of_host
 from valkeyctl.dataplane.session import Reply, Session
@@ -110,8 +110,7 @@ def _ask(session: Session, *, with_timeout: bool) -> Outcome:
         node = replace(node, disk_trouble=disk_trouble_of(session, node.disk_trouble))
         return replace(node, jobs=wire.jobs(told)) if tells_moves else node
     except wire.StillLoading as e:
-        detail = f"{where(session.endpoint)}: the server still reads its dataset"
-        return Unreachable(session.endpoint, Why.LOADING, detail, node_id=e.node_id)
+        return replace(still_loading(session.endpoint), node_id=e.node_id)
     except (ValueError, LookupError) as e:
         raise errors.NotUnderstood(
             "what answers there doesn't speak like a server of a cluster", where=where(session.endpoint)
@@ -132,7 +131,7 @@ def disk_trouble_of(session: Session, told: str) -> str:
 
     One that isn't, or is to go on without, refuses nothing because of one that failed. It is asked only then.
     """
-    if told != NO_SNAPSHOT:
+    if told != DiskProblem.RDB_SAVE_FAILED:
         return told
     reply = session.ask([("CONFIG", "GET", "save", _STOPS_WRITES)])[0]
     settings = pairs_of(reply) if isinstance(reply, list) else {}
@@ -154,7 +153,12 @@ def outcome_of(
 def unreachable(endpoint: Endpoint, error: errors.ValkeyctlError) -> Unreachable:
     """The outcome for a member with which a talk failed."""
     why = next((why for kind, why in _WHY if isinstance(error, kind)), Why.ERROR_REPLY)
-    return Unreachable(endpoint, why, str(error))
+    return Unreachable(endpoint, why, str(error), cause=error.message if error.where == where(endpoint) else "")
+
+
+def still_loading(endpoint: Endpoint) -> Unreachable:
+    """Return the outcome for a server whose INFO reports that it is still loading its AOF or RDB."""
+    return unreachable(endpoint, errors.Loading("the server still reads its dataset", where=where(endpoint)))
 
 
 def _with_open_slot_keys(links: Links, view: View) -> View:

@@ -41,7 +41,8 @@ def forget_the_gone(k: Knowledge, shards: Sequence[Shard], found: Findings) -> N
             elif k.nodes[member].primary_id == ghost.node_id:
                 found.symptom(member, f"it replicates another node than {ghost}")
             else:
-                found.do(Forget(member, ghost.node_id, str(ghost.member or ghost.host or ghost.address or "a node")))
+                name = str(ghost.member or ghost.host or ghost.address or "a node")
+                found.do(Forget(member, ghost.node_id, name, ghost.member))
 
 
 def _was_taken_out(k: Knowledge, ghost: Ghost) -> bool:

@@ -54,8 +54,9 @@ def keep_to_ours(k: Knowledge, found: Findings) -> bool:
             found.do(LeaveStrangers(member))
     entangled = any(_has_part(k, ghost) for ghost in k.strangers)
     remedy = RESET_IT if not entangled else PART if k.owned or k.loss_accepted else MAY_BE_THERE
+    passes_in_s = 0.0 if entangled else TAKEN_BACK_S
     for ghost in k.strangers:
-        _refuse(ghost, sorted(ghost.told_by.keys() - leaving), remedy, found)
+        _refuse(ghost, sorted(ghost.told_by.keys() - leaving), remedy, passes_in_s, found)
     for ghost in k.ghosts:
         if ghost.kind is Kind.SILENT:
             found.wait(min(ghost.told_by), f"{ghost}, which owns slots {ghost.claims}, answers or is missed by all")
@@ -79,14 +80,13 @@ def _refuse_twins(k: Knowledge, found: Findings) -> bool:
     return bool(twins)
 
 
-def _refuse(ghost: Ghost, tellers: Sequence[Member], remedy: str, found: Findings) -> None:
+def _refuse(ghost: Ghost, tellers: Sequence[Member], remedy: str, passes_in_s: float, found: Findings) -> None:
     if tellers:
         owns = f", which owns slots {ghost.claims}" if ghost.claims else ""
         what = (
             f"{', '.join(map(str, tellers))} {'is' if len(tellers) == 1 else 'are'} in one cluster with {ghost}{owns}; "
             "that node belongs to somebody else"
         )
-        passes_in_s = TAKEN_BACK_S if remedy == RESET_IT else 0.0
         found.problems.append(Blocked(what, remedy, tuple(tellers), passes_in_s))
 
 

@@ -74,7 +74,7 @@ def _forget_unseen(k: Knowledge, ghost: Ghost, found: Findings, *, election_due:
         elif has_open_slots(k.view.nodes[member], ghost):
             found.wait(member, f"{ghost} answers: slots are open between the two, and it may hold keys of them")
         else:
-            found.do(Forget(member, ghost.node_id, str(ghost.member)))
+            found.do(Forget(member, ghost.node_id, str(ghost.member), ghost.member))
 
 
 def _believes(other: NodeView, node: NodeView) -> bool:

@@ -7,6 +7,7 @@ from valkeyctl.dataplane.knowledge import Knowledge
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.rounds import IS_REPLACED
 from valkeyctl.dataplane.slots import union
+from valkeyctl.dataplane.steps import WaitReason
 from valkeyctl.dataplane.view import Absent, Why
 
 KNOWN_FOR_GOOD = "all go on knowing it, which takes a minute after a CLUSTER FORGET"
@@ -17,7 +18,7 @@ def await_members(k: Knowledge, found: Findings) -> None:
     """Wait for members that didn't answer. A refused login or a missing right goes away only by a person's hand."""
     for member, outcome in k.awaited.items():
         if isinstance(outcome, Absent):
-            found.wait(member, "it has a running Pod")
+            found.wait(member, "it has a running Pod", WaitReason.POD_MISSING)
         elif outcome.why in NEEDS_A_PERSON:
             found.refuse(outcome.detail, "", member)
         else:

@@ -30,7 +30,7 @@ from valkeyctl.dataplane.plan_replicas import in_sync
 from valkeyctl.dataplane.rounds import Blocked
 from valkeyctl.dataplane.shards import Shard
 from valkeyctl.dataplane.slots import SlotSet, union
-from valkeyctl.dataplane.steps import Action, MigrateSlots, MoveKeys, counted
+from valkeyctl.dataplane.steps import Action, MigrateSlots, MoveKeys, Wait, WaitReason, counted
 from valkeyctl.dataplane.versions import line_of
 from valkeyctl.dataplane.view import NodeView
 
@@ -77,8 +77,8 @@ def move_slots(k: Knowledge, shards: Sequence[Shard], found: Findings) -> None:
     beyond = {one.giver.member: len(one.giver.slots) - len(k.target[one.giver.member.shard]) for one in transfers}
     for one in sorted(transfers, key=lambda one: (not one.begun, -beyond[one.giver.member])):
         hindrance = _hindrance(k, shards, one)
-        if hindrance:
-            found.symptom(one.taker.member, hindrance)
+        if hindrance is not None:
+            found.symptoms.append(hindrance)
             continue
         if not all_is_heard(k, one.giver, one.taker, one.slots, found):
             continue
@@ -113,22 +113,22 @@ def _leave_it(transfers: Sequence[Transfer], found: Findings) -> None:
     )
 
 
-def _hindrance(k: Knowledge, shards: Sequence[Shard], one: Transfer) -> str:
-    """What has to come about before a primary may be given slots; "" when nothing has to."""
+def _hindrance(k: Knowledge, shards: Sequence[Shard], one: Transfer) -> Wait | None:
+    """Return the condition to wait for before the target primary may receive slots, or None if there is none."""
     taker = one.taker
     if not all(knows(node, taker) and knows(taker, node) for node in k.nodes.values() if node is not taker):
-        return f"all others know {taker.member} before it takes slots"
+        return Wait(taker.member, f"all others know {taker.member} before it takes slots")
     if taker.is_empty and not taker.fresh:
-        return "it takes its first slots under an id that nobody can have forgotten"
+        return Wait(taker.member, "it takes its first slots under an id that nobody can have forgotten")
     if not knows_its_slots(k, taker):
-        return f"{taker.member} hears which slots it has given away"
+        return Wait(taker.member, f"{taker.member} hears which slots it has given away")
     if not taker.state_ok:
-        return "it serves before it takes slots"
+        return Wait(taker.member, "it serves before it takes slots")
     shard = next(shard for shard in shards if shard.primary is taker)
     copies = [node for node in shard.nodes if node is not taker and in_sync(node, taker)]
     if k.spec.replicas and not copies and not _makes_room(k, one):
-        return "a replica is in sync with it before it takes slots"
-    return ""
+        return Wait(taker.member, "a replica is in sync with it before it takes slots", WaitReason.REPLICA_SYNC)
+    return None
 
 
 def _makes_room(k: Knowledge, one: Transfer) -> bool:

@@ -9,7 +9,7 @@ from valkeyctl.dataplane.knowledge import Knowledge
 from valkeyctl.dataplane.plan_introduce import knows
 from valkeyctl.dataplane.shards import Shard, asks_for_votes, has_copy
 from valkeyctl.dataplane.slots import union
-from valkeyctl.dataplane.steps import Detach, Promote, Replicate, TakeOver
+from valkeyctl.dataplane.steps import Detach, Promote, Replicate, TakeOver, WaitReason
 from valkeyctl.dataplane.view import NodeView, Role
 
 MOST_LAG_BYTES = 1 << 20
@@ -45,7 +45,7 @@ def in_sync(replica: NodeView, primary: NodeView) -> bool:
 def _attach(k: Knowledge, node: NodeView, primary: NodeView, found: Findings) -> None:
     if node.primary_id == primary.node_id:
         if not in_sync(node, primary):
-            found.wait(node.member, f"it is in sync with {primary.member}")
+            found.wait(node.member, f"it is in sync with {primary.member}", WaitReason.REPLICA_SYNC)
     elif node.role is Role.PRIMARY and node.slots:
         found.wait(node.member, f"it notices that {primary.member} has taken over its slots")
     elif node.role is Role.PRIMARY and node.keys:
@@ -126,4 +126,4 @@ def _free_a_replica(k: Knowledge, shard: Shard, found: Findings) -> None:
             found.do(Detach(node.member))
             return
     for node in shard.nodes[:1]:
-        found.wait(node.member, "it is in sync with the primary that it replicates now")
+        found.wait(node.member, "it is in sync with the primary that it replicates now", WaitReason.REPLICA_SYNC)

@@ -12,6 +12,7 @@ from valkeyctl.dataplane.plan_handover import can_hand_over, hand_over, is_fit, 
 from valkeyctl.dataplane.plan_introduce import remind_of_slots
 from valkeyctl.dataplane.plan_replicas import lag_bytes
 from valkeyctl.dataplane.shards import Shard, decide_shards, owns_nothing
+from valkeyctl.dataplane.steps import WaitReason
 from valkeyctl.dataplane.view import NodeView, View
 
 
@@ -74,7 +75,11 @@ def _retreat(k: Knowledge, shards: tuple[Shard, ...], shard: Shard, keep: int, f
     heirs = [node for node in shard.nodes if node.member.ordinal < keep and is_fit(node, primary)]
     best = min(heirs, key=lambda node: (lag_bytes(node, primary), node.member.ordinal), default=None)
     if best is None:
-        found.wait(first, f"a member that stays is in sync with {primary.member}, which is to go, and its disk works")
+        found.wait(
+            first,
+            f"a member that stays is in sync with {primary.member}, which is to go, and its disk works",
+            WaitReason.REPLICA_SYNC,
+        )
     elif not found.actions and can_hand_over(k, shards, primary, best):
         move_role(k, primary, best, found)
     else:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
+from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.dataplane.weight import MB, Weight, amount
 
 TOLD_EVERY_S = 0.5
@@ -20,13 +21,15 @@ class Progress:
     """A change worth telling.
 
     `text` is one line of where it stands; `new` are the steps done since the last report, `done` all steps so far, in
-    order, one line each; `waiting` says what is waited for.
+    order, one line each; `waiting` says what is waited for. `ready` is true in the last report of a reconcile that
+    reached its goal.
     """
 
     text: str
-    new: tuple[str, ...] = ()
+    new: tuple[CompletedStep, ...] = ()
     done: tuple[str, ...] = ()
     waiting: tuple[str, ...] = ()
+    ready: bool = False
 
 
 @dataclass
@@ -100,10 +103,12 @@ class Teller:
     done: tuple[str, ...] = ()
     _last: tuple[str, tuple[str, ...]] = ("", ())
 
-    def say(self, text: str, waiting: tuple[str, ...], *, new: tuple[str, ...] = ()) -> None:
+    def say(
+        self, text: str, waiting: tuple[str, ...], *, new: tuple[CompletedStep, ...] = (), ready: bool = False
+    ) -> None:
         """Tell where things stand; silent when nothing is new."""
         if not new and (text, waiting) == self._last:
             return
         self._last = (text, waiting)
-        self.done += new
-        self.listener(Progress(text, new, self.done, waiting))
+        self.done += tuple(step.message for step in new)
+        self.listener(Progress(text, new, self.done, waiting, ready))

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import ClassVar, Generic, Protocol, TypeAlias, TypeVar
 
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.steps import Wait
+from valkeyctl.dataplane.steps import CompletedStep, Wait, WaitReason
 
 IS_REPLACED = "its Pod is replaced, once a replica has its data"
 """What is waited for where a server's endpoint is `leaving`."""
@@ -29,6 +29,10 @@ class Planned(Protocol):
 
     def describe(self) -> str:
         """One line for a person."""
+        ...
+
+    def completed(self) -> CompletedStep:
+        """Return the record that reports this step as applied."""
         ...
 
     def __hash__(self) -> int: ...
@@ -74,6 +78,18 @@ class Round(Generic[StepT]):
 Plan: TypeAlias = Done | Blocked | Round[StepT]
 
 
+@dataclass(frozen=True)
+class PlanLine:
+    """One line of a plan in `status` or a preview. `text` is for display only; code uses the other fields.
+
+    `blocked` is set if the line reports why the plan cannot finish, and `wait_reason` if it reports a `Wait`.
+    """
+
+    text: str
+    blocked: Blocked | None = None
+    wait_reason: WaitReason | None = None
+
+
 @dataclass
 class Gathered(Generic[StepT]):
     """What the rules of a plan found, filled by one rule after the other.
@@ -91,13 +107,13 @@ class Gathered(Generic[StepT]):
         """A step that can be taken now."""
         self.actions.append(step)
 
-    def wait(self, member: Member, what: str) -> None:
+    def wait(self, member: Member, what: str, reason: WaitReason = WaitReason.OTHER) -> None:
         """Something that comes about by itself."""
-        self.waits.append(Wait(member, what))
+        self.waits.append(Wait(member, what, reason))
 
-    def symptom(self, member: Member, what: str) -> None:
+    def symptom(self, member: Member, what: str, reason: WaitReason = WaitReason.OTHER) -> None:
         """Something that goes away when all else is right."""
-        self.symptoms.append(Wait(member, what))
+        self.symptoms.append(Wait(member, what, reason))
 
     def refuse(self, reason: str, remedy: str, *members: Member) -> None:
         """Something for a person."""

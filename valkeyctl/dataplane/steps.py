@@ -3,11 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import ClassVar
 
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
+
+
+@dataclass(frozen=True)
+class CompletedStep:
+    """A change that was applied, as reported to the log, the Events and the status.
+
+    `message` is for display only; code uses the other fields. `shards` are the shards whose StatefulSets get the Event.
+    `step_type` is the class of the plan step, or None for a change outside a plan, such as replacing a Pod.
+    `discards_writes` is true if the change may have discarded acknowledged writes.
+    """
+
+    message: str
+    shards: frozenset[int] = frozenset()
+    step_type: type[AtMember] | None = None
+    discards_writes: bool = False
 
 
 @dataclass(frozen=True)
@@ -21,6 +37,20 @@ class AtMember:
     member: Member
     settles_in_s: ClassVar[float] = 0.0
     sure_in_s: ClassVar[float] = 0.0
+
+    @property
+    def discards_writes(self) -> bool:
+        """Whether the step may discard writes that a running primary has acknowledged."""
+        return False
+
+    def describe(self) -> str:
+        """Return a one-line description, for display only."""
+        raise NotImplementedError
+
+    def completed(self) -> CompletedStep:
+        """Return the record that reports this step as applied, on the shards of all members that the step refers to."""
+        shards = frozenset(value.shard for value in vars(self).values() if isinstance(value, Member))
+        return CompletedStep(self.describe(), shards, type(self), self.discards_writes)
 
 
 @dataclass(frozen=True)
@@ -132,6 +162,11 @@ class TakeOver(AtMember):
     settles_in_s: ClassVar[float] = 3.0
     sure_in_s: ClassVar[float] = 5.0
 
+    @property
+    def discards_writes(self) -> bool:
+        """Always true: writes that only the lost primary had are gone."""
+        return True
+
     def describe(self) -> str:
         """One line for a person."""
         return (
@@ -162,10 +197,14 @@ class HandOver(AtMember):
 
 @dataclass(frozen=True)
 class Forget(AtMember):
-    """Remove a node that exists no more from a member's table. `who` names it for people."""
+    """Remove a node that exists no more from a member's table. `who` names it for people.
+
+    `former_member` is the member that had the node ID, if known.
+    """
 
     node_id: str
     who: str
+    former_member: Member | None = field(default=None, compare=False)
 
     def describe(self) -> str:
         """One line for a person."""
@@ -284,11 +323,24 @@ class SetNodeTimeout(AtMember):
         return f"{self.member}: set the node timeout to {self.timeout_ms} ms"
 
 
+class WaitReason(Enum):
+    """The cause of a `Wait`. Only causes that a caller handles differently have their own value."""
+
+    OTHER = auto()
+    POD_MISSING = auto()
+    """The member has no running Pod."""
+    REPLICA_SYNC = auto()
+    """A replica has not finished synchronizing with its primary."""
+    PRIMARY_UNDECIDED = auto()
+    """The Sentinels or the holder of the primary Lease have not chosen a primary yet."""
+
+
 @dataclass(frozen=True)
 class Wait(AtMember):
-    """Nothing to do but to look again: the servers, or Kubernetes, are at it themselves."""
+    """A condition that Valkey or Kubernetes will reach without a command. `what` is for display; code uses `reason`."""
 
     what: str
+    reason: WaitReason = WaitReason.OTHER
 
     def describe(self) -> str:
         """One line for a person."""
@@ -340,17 +392,19 @@ _TOGETHER: dict[type[Action], str] = {
 _MOST_LINES = 4
 
 
-def describe_all(done: Iterable[Action]) -> tuple[str, ...]:
-    """What was done, for people: a line a step, and one line for many steps of a kind, so that logs stay readable."""
+def summarize_steps(done: Iterable[Action]) -> tuple[CompletedStep, ...]:
+    """Return one record per applied step, but a single record for many steps of one type, to keep logs short."""
     by_kind: dict[type[Action], list[Action]] = {}
     for step in done:
         by_kind.setdefault(type(step), []).append(step)
-    lines: list[str] = []
+    records: list[CompletedStep] = []
     for kind, alike in by_kind.items():
         if len(alike) <= _MOST_LINES:
-            lines += [step.describe() for step in alike]
+            records += [step.completed() for step in alike]
             continue
         members = sorted({step.member for step in alike})
         more = f" and {len(members) - 8} more" if len(members) > 8 else ""
-        lines.append(f"{_TOGETHER[kind]} {', '.join(map(str, members[:8]))}{more}")
-    return tuple(lines)
+        message = f"{_TOGETHER[kind]} {', '.join(map(str, members[:8]))}{more}"
+        shards = frozenset(member.shard for member in members)
+        records.append(CompletedStep(message, shards, kind, any(step.discards_writes for step in alike)))
+    return tuple(records)

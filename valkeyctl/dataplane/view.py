@@ -169,7 +169,8 @@ class Unreachable:
     """The member has a Pod with an address, and couldn't be observed. Never to be read as absent or empty.
 
     `detail` is one sentence for a person. `node_id` is its id where it told it nevertheless (while loading), else "".
-    `for_s` tells since how many seconds it has been so (0 in a single observation).
+    `for_s` tells since how many seconds it has been so (0 in a single observation). `cause` is `detail` without the Pod
+    name and address, or "" if `detail` has none.
     """
 
     endpoint: Endpoint
@@ -177,6 +178,7 @@ class Unreachable:
     detail: str
     node_id: str = ""
     for_s: float = 0.0
+    cause: str = ""
 
     @property
     def member(self) -> Member:

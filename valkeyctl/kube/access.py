@@ -291,12 +291,20 @@ class Api:
         code = response.status
         if code == 401:
             text = f"{where}: the API server does not accept the credentials: {told}"
-            return ApiForbidden(text, status=code, reason=reason, remedy="Log in again, or mend the user entry.")
+            return ApiForbidden(
+                text, status=code, reason=reason, server_message=told, remedy="Log in again, or mend the user entry."
+            )
         if code == 403:
-            return ApiForbidden(f"{where}: {told}", status=code, reason=reason, remedy="Grant this right to the user.")
+            return ApiForbidden(
+                f"{where}: {told}",
+                status=code,
+                reason=reason,
+                server_message=told,
+                remedy="Grant this right to the user.",
+            )
         kinds: dict[int, type[ApiError]] = {404: ApiNotFound, 409: ApiConflict, 400: ApiInvalid, 422: ApiInvalid}
         kind = kinds.get(code, ApiBusy if code == 429 or code >= 500 else ApiError)
-        return kind(f"{where}: {told}", status=code, reason=reason)
+        return kind(f"{where}: {told}", status=code, reason=reason, server_message=told)
 
 
 def _unreachable(target: Target, error: urllib3.exceptions.HTTPError) -> str:

@@ -12,10 +12,11 @@ from valkeyctl.dataplane.replication.knowledge import Knowledge
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.plan_primary import decide_primary
 from valkeyctl.dataplane.replication.view import ServerView
-from valkeyctl.dataplane.rounds import Blocked, Plan, Round, StepT
+from valkeyctl.dataplane.rounds import Blocked, Plan, PlanLine, Round, StepT
 from valkeyctl.dataplane.sentinel.knowledge import Knowledge as SentinelKnowledge
 from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.dataplane.sentinel.view import SentinelView
+from valkeyctl.dataplane.steps import Wait
 from valkeyctl.dataplane.view import Absent, Role
 from valkeyctl.kube.dataset_look import DatasetLook, look_at
 from valkeyctl.kube.directory import Directory
@@ -27,9 +28,6 @@ from valkeyctl.kube.sentinel_directory import SentinelDirectory
 from valkeyctl.kube.status import Declared, InstanceStatus, recorded_primary
 from valkeyctl.kube.trouble import remarks, why_silent
 from valkeyctl.kube.watched import Members, side_of, watch_in_status
-
-STOP = "come to a stop"
-"""How the line begins that tells what takes a person."""
 
 
 def look_with_a_kubeconfig(
@@ -154,10 +152,14 @@ def _sentinel(k: SentinelKnowledge, one: Sentinel, fact: PodFacts, zones: Mappin
     )
 
 
-def lines_of(planned: Plan[StepT] | Steps) -> tuple[str, ...]:
+def lines_of(planned: Plan[StepT] | Steps) -> tuple[PlanLine, ...]:
     """What `up` would do by a plan, for people, and last what would end it; nothing where all is right. Pure."""
     if isinstance(planned, Blocked):
-        return (f"{STOP}: {planned.reason}. {planned.remedy}".rstrip(". ") + ".",)
+        return (PlanLine(f"come to a stop: {planned.reason}. {planned.remedy}".rstrip(". ") + ".", blocked=planned),)
     if isinstance(planned, Round | Steps):
-        return (*planned.describe(), *(lines_of(planned.blocked) if planned.blocked else ()))
+        steps = planned.steps if isinstance(planned, Steps) else (*planned.actions, *planned.waits)
+        lines = (
+            PlanLine(step.describe(), wait_reason=step.reason if isinstance(step, Wait) else None) for step in steps
+        )
+        return (*lines, *(lines_of(planned.blocked) if planned.blocked else ()))
     return ()

@@ -34,12 +34,25 @@ class KubeconfigError(KubeError):
 
 
 class ApiError(KubeError):
-    """The API server refused or failed a request. `status` is the HTTP status, `reason` Kubernetes' own word."""
+    """The API server refused or failed a request. `status` is the HTTP status, `reason` Kubernetes' own word.
 
-    def __init__(self, what: str, *, where: str = "", remedy: str = "", status: int = 0, reason: str = "") -> None:
+    `server_message` is the message of the API server alone, without the request that `what` also names.
+    """
+
+    def __init__(
+        self,
+        what: str,
+        *,
+        where: str = "",
+        remedy: str = "",
+        status: int = 0,
+        reason: str = "",
+        server_message: str = "",
+    ) -> None:
         super().__init__(what, where=where, remedy=remedy)
         self.status = status
         self.reason = reason
+        self.server_message = server_message
 
 
 class ApiForbidden(ApiError):

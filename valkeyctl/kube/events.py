@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import datetime
 import hashlib
-import re
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from valkeyctl.kube.access import Api, Object, path_of
@@ -22,7 +21,6 @@ NORMAL, WARNING = "Normal", "Warning"
 MAX_EVENTS = 64
 #: A phase is told on every StatefulSet of a small instance, and on the first of a large one.
 MAX_TOLD_EACH = 12
-_SHARD = re.compile(r"\bs(\d{1,3})(?:-\d+)?\b")
 
 
 @dataclass
@@ -44,10 +42,9 @@ class Recorder:
     def __post_init__(self) -> None:
         self._known = {str(workload["metadata"]["name"]): workload for workload in self.workloads}
 
-    def step(self, line: str) -> None:
-        """A step that was done, on the StatefulSets of the shards that it names."""
-        shards = {int(match) for match in _SHARD.findall(line)} or {0}
-        self._tell(sorted(shards)[:2], NORMAL, "TopologyChanged", line)
+    def step(self, message: str, shards: Collection[int] = ()) -> None:
+        """Record an applied step on the StatefulSets of the two lowest `shards`, or of shard 0 if there are none."""
+        self._tell(sorted(shards)[:2] or [0], NORMAL, "TopologyChanged", message)
 
     def phase(self, phase: str, message: str, *, bad: bool) -> None:
         """A phase that was reached."""

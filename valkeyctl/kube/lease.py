@@ -28,8 +28,8 @@ from valkeyctl.kube.labels import CLUSTER, OWNER_ANNOTATION, instance_labels
 HOLDER_ANNOTATION = "valkeyctl/holder"
 #: Who asks the present holder to give way. Gone as soon as somebody takes the Lease.
 WISH_ANNOTATION = "valkeyctl/wish"
-#: What the purpose of a holder begins with that gives way to whoever wishes for its Lease.
-AGENT_PURPOSE = "agent "
+#: The holder identity, if the holder is an agent. An agent releases the Lease when another process requests it.
+AGENT_ANNOTATION = "valkeyctl/agent-holder"
 #: So long an agent leaves a Lease to its wisher, by the agent's own clock: the wisher may have died meanwhile.
 WISH_KEPT_S = 10.0
 #: In the place of a count of transitions: somebody held it at the last look, and will have looked after all.
@@ -62,13 +62,14 @@ AGENT_TIMING = Timing(duration_s=6, heartbeat_s=0.8)
 
 @dataclass(frozen=True)
 class Claim:
-    """Whose Lease is wanted, and by whom."""
+    """Whose Lease is wanted, and by whom. `by_agent` is true for an agent, which `pulumi up` can preempt."""
 
     namespace: str
     instance: str
     owner: str
     holder: Holder
     timing: Timing
+    by_agent: bool = False
 
     @property
     def collection(self) -> str:
@@ -94,7 +95,7 @@ class Lease:
         self._api = api.hasty(_ANSWER_PART * claim.timing.duration_s)
         self._valid_until = valid_from + claim.timing.duration_s
         self._lost = ""
-        self._gives_way = claim.holder.purpose.startswith(AGENT_PURPOSE)
+        self._gives_way = claim.by_agent
         self._wished_by = _wish_of(body)
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._beat, name="lease", daemon=True)
@@ -231,7 +232,7 @@ class AgentTurn:
 
     def __init__(self, api: Api, namespace: str, instance: str, *, pod: str, timing: Timing = AGENT_TIMING) -> None:
         self._api = api
-        self._claim = Claim(namespace, instance, "", this_process(f"{AGENT_PURPOSE}{pod}"), timing)
+        self._claim = Claim(namespace, instance, "", this_process(f"agent {pod}"), timing, by_agent=True)
         self._watch = _Watch(timing)
         self._wish, self._wished_at = "", 0.0
         self._seen: int | None = None
@@ -281,9 +282,8 @@ def ensure_lease(api: Api, namespace: str, instance: str, owner: str, *, archite
 
 def holds_as_agent(lease: Object) -> bool:
     """Whether the present holder is an agent, which gives way when it is asked."""
-    known = parse_holder((lease["metadata"].get("annotations") or {}).get(HOLDER_ANNOTATION))
-    identity = (lease.get("spec") or {}).get("holderIdentity")
-    return known is not None and known.identity == identity and known.purpose.startswith(AGENT_PURPOSE)
+    agent = (lease["metadata"].get("annotations") or {}).get(AGENT_ANNOTATION)
+    return bool(agent) and agent == (lease.get("spec") or {}).get("holderIdentity")
 
 
 def held_by(lease: Object) -> str:
@@ -388,12 +388,14 @@ def _new(claim: Claim) -> Object:
 def _annotations(claim: Claim) -> dict[str, str]:
     """Of a Lease that is taken. An agent leaves the owner as it is."""
     owner = {OWNER_ANNOTATION: claim.owner} if claim.owner else {}
-    return {**owner, HOLDER_ANNOTATION: claim.holder.as_json()}
+    agent = {AGENT_ANNOTATION: claim.holder.identity} if claim.by_agent else {}
+    return {**owner, **agent, HOLDER_ANNOTATION: claim.holder.as_json()}
 
 
 def _taken(current: Object, claim: Claim) -> Object:
     metadata = dict(current["metadata"])
-    kept: dict[str, str] = {k: v for k, v in (metadata.get("annotations") or {}).items() if k != WISH_ANNOTATION}
+    stale = (WISH_ANNOTATION, AGENT_ANNOTATION)
+    kept: dict[str, str] = {k: v for k, v in (metadata.get("annotations") or {}).items() if k not in stale}
     metadata["annotations"] = {**kept, **_annotations(claim)}
     transitions = int((current.get("spec") or {}).get("leaseTransitions") or 0) + 1
     return {**current, "metadata": metadata, "spec": _spec(claim, transitions)}

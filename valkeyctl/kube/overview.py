@@ -28,7 +28,9 @@ from valkeyctl.dataplane.errors import InvalidSlots, ValkeyctlError
 from valkeyctl.dataplane.observe import PATIENT_TIMEOUT_S, observe
 from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.report import report
+from valkeyctl.dataplane.rounds import PlanLine
 from valkeyctl.dataplane.sentinel.model import Sentinel
+from valkeyctl.dataplane.steps import WaitReason
 from valkeyctl.dataplane.upgrade import upgraded_first
 from valkeyctl.dataplane.wording import so_many
 from valkeyctl.kube.access import Api, Object, path_of
@@ -72,18 +74,17 @@ from valkeyctl.kube.trouble import (
     remarks,
     trouble,
     why_silent,
-    without_pods,
 )
 
 _AT_ONCE = 4
-NO_POD = "wait until it has a running Pod"
 NOT_DECLARED = "not declared any more: the next `pulumi up` deletes it"
 
 
 @dataclass(frozen=True)
 class Overview:
     """One instance. `todo`: what an `up` would do first, or why it could do nothing. `busy`: who works on it now.
-    `advice`: what a person can do about Pods that are amiss. `failure_of`: whose `failure` is, "" where unknown.
+    `advice`: what a person can do about Pods that are amiss. `failure_of`: whose `failure` is;
+    `failure_by_agent`: whether that is an agent rather than `pulumi up`.
 
     `architecture`: cluster, failover or replica. `owner`: `<organization>/<project>/<stack>/<instance>`; "" where
     nobody says so. `observed_at`: when the conditions were seen, where nobody could look now and they are those that
@@ -96,7 +97,7 @@ class Overview:
     conditions: Sequence[Condition] = ()
     members: Sequence[MemberOverview] = ()
     advice: Sequence[str] = ()
-    todo: Sequence[str] = ()
+    todo: Sequence[PlanLine] = ()
     failure: str = ""
     failure_of: str = ""
     busy: str = ""
@@ -106,6 +107,7 @@ class Overview:
     owner: str = ""
     sentinels: Sequence[SentinelOverview] = ()
     observed_at: str = ""
+    failure_by_agent: bool = False
 
 
 @dataclass(frozen=True)
@@ -149,7 +151,10 @@ def overview(api: Api, found: Found, transport: str) -> Overview:
     seen = kinds[found.architecture](api, found, transport) if found.architecture in kinds else _as_told(api, found)
     secret = (found.declared.credentials or {}).get("tls")
     conditions = (*seen.conditions, *certificate_conditions(api, found.namespace, secret))
-    return replace(seen, conditions=conditions, architecture=found.architecture, owner=found.owner)
+    by_agent = found.status is not None and found.status.failure_details.by_agent
+    return replace(
+        seen, conditions=conditions, architecture=found.architecture, owner=found.owner, failure_by_agent=by_agent
+    )
 
 
 def _as_told(api: Api, found: Found) -> Overview:
@@ -265,14 +270,14 @@ def _answer(
     *,
     outcomes: Mapping[Member, object],
     members: Sequence[MemberOverview],
-    todo: Sequence[str],
+    todo: Sequence[PlanLine],
 ) -> Overview:
     """What is told of an instance whose servers were asked. `outcomes`: what that has shown of each. `todo`: what its
     plan says; nothing where all is right.
     """
     status, hints, roll = found.status, advice(facts), pending_roll(facts)
     # Where only the Services lead astray, or a disk is full, nothing of it shows in the plans.
-    failure = status.failure if status and (todo or roll or told.phase is not Phase.READY) else ""
+    failure = _failure(status, facts) if status and (todo or roll or told.phase is not Phase.READY) else ""
     return Overview(
         found.namespace,
         found.instance,
@@ -281,13 +286,20 @@ def _answer(
         members,
         (*hints, *logs_to_read(facts, outcomes)),
         # Where a person has to act, nothing comes of waiting.
-        (*(line for line in todo if not (hints and line.endswith(NO_POD))), *roll),
-        # What the conditions say of the Pods needn't be said twice. A failure tells of those of servers alone.
-        without_pods(failure, trouble([fact for fact in facts if not isinstance(fact.member, Sentinel)])),
+        (*(line for line in todo if not (hints and line.wait_reason is WaitReason.POD_MISSING)), *map(PlanLine, roll)),
+        failure,
         status.failure_of if status and failure else "",
         busy,
         server_version=told.server_version,
     )
+
+
+def _failure(status: InstanceStatus, facts: Sequence[PodFacts]) -> str:
+    """Return the message of the last failure, without its Pod problems if the conditions show the same ones now."""
+    details = status.failure_details
+    # A failure lists the Pods of servers only.
+    current = tuple(trouble([fact for fact in facts if not isinstance(fact.member, Sentinel)]))
+    return details.summary if current and current == details.pod_problems else status.failure
 
 
 def _resting(found: Found, directory: Directory, busy: str) -> Overview:
@@ -303,7 +315,7 @@ def _resting(found: Found, directory: Directory, busy: str) -> Overview:
         found.instance,
         str(phase),
         status.conditions if problem else (paused_condition(running),),
-        todo=(f"stop {so_many(len(running), 'Pod')}, as `paused` declares",) if running else (),
+        todo=(PlanLine(f"stop {so_many(len(running), 'Pod')}, as `paused` declares"),) if running else (),
         failure=status.failure if running or problem else "",
         failure_of=status.failure_of if running or problem else "",
         busy=busy,

@@ -68,6 +68,7 @@ class PodFacts:
     would, each as `name=value`. `overdue`: it is terminating, and should have ended a while ago. `killed`: when, and
     how often, its `container`, which runs again, was lately killed for want of memory. `made_at`: when the Pod was, as
     Kubernetes writes times. `orphaned`: it is there without its StatefulSet, see `orphans`.
+    `out_of_memory`: the container that `reason` refers to last terminated with the reason OOMKilled.
     """
 
     member: Member
@@ -94,6 +95,7 @@ class PodFacts:
     killed: str = ""
     made_at: str = ""
     orphaned: bool = False
+    out_of_memory: bool = False
 
     @property
     def stuck(self) -> bool:
@@ -168,6 +170,7 @@ def facts_of(member: Member, pod: Object, workload: Object | None) -> PodFacts:
         overdue=terminating(pod) and age_s(metadata["deletionTimestamp"]) > _OVERDUE_S,
         killed="" if reason else found.killed,
         made_at=str(metadata.get("creationTimestamp") or ""),
+        out_of_memory=found.out_of_memory,
     )
 
 
@@ -328,6 +331,7 @@ class _Trouble:
     message: str = ""
     container: str = ""
     killed: str = ""
+    out_of_memory: bool = False
 
 
 def _trouble(status: Object, conditions: Mapping[Any, Any], containers: Sequence[Object]) -> _Trouble:
@@ -341,10 +345,14 @@ def _trouble(status: Object, conditions: Mapping[Any, Any], containers: Sequence
         waiting = state.get("waiting")
         if waiting and waiting.get("reason") not in (None, "ContainerCreating", "PodInitializing"):
             message = _line(waiting.get("message"))
-            return _Trouble(str(waiting["reason"]), f"{message}; {_ended(last)}" if last else message, name)
+            if not last:
+                return _Trouble(str(waiting["reason"]), message, name)
+            out_of_memory = last.get("reason") == OUT_OF_MEMORY
+            return _Trouble(str(waiting["reason"]), f"{message}; {_ended(last)}", name, out_of_memory=out_of_memory)
         ended = state.get("terminated")
         if ended and int(ended.get("exitCode") or 0) != 0:
-            return _Trouble(str(ended.get("reason") or "Error"), _ended(ended), name)
+            reason = str(ended.get("reason") or "Error")
+            return _Trouble(reason, _ended(ended), name, out_of_memory=reason == OUT_OF_MEMORY)
     if status.get("phase") == "Failed":
         return _Trouble(str(status.get("reason") or "Failed"), _line(status.get("message")))
     return next((_Trouble(container=name, killed=told) for name, told in _killed(containers)), _Trouble())

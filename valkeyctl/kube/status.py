@@ -57,9 +57,22 @@ class Declared:
 
 
 @dataclass(frozen=True)
+class FailureDetails:
+    """Facts about `InstanceStatus.failure`, so that no reader has to parse that message.
+
+    `by_agent` is true if an agent's reconcile failed, and false if `pulumi up` did. `pod_problems` are the lines about
+    Pods that the message includes, and `summary` is the message without them.
+    """
+
+    by_agent: bool = False
+    pod_problems: tuple[str, ...] = ()
+    summary: str = ""
+
+
+@dataclass(frozen=True)
 class InstanceStatus:
     """What was last seen. `formed`: the instance was Ready once. `failure`: why the last converge ended, if badly, and
-    `failure_of`: whose that was, in the words of `observer`; "" where a former version wrote it.
+    `failure_of`: whose that was, in the words of `observer`.
 
     `finished`: an `up` has come to its good end, so that Pulumi's state has the topology; an instance may be formed
     without it, where agents went on with what a killed `up` began.
@@ -80,6 +93,7 @@ class InstanceStatus:
     done: Sequence[str] = ()
     failure: str = ""
     failure_of: str = ""
+    failure_details: FailureDetails = FailureDetails()
     formed: bool = False
     finished: bool = False
     destroying: bool = False
@@ -194,6 +208,7 @@ def render_status(status: InstanceStatus) -> dict[str, str | None]:
         "done": _json(list(status.done)[-_DONE_KEPT:]),
         "failure": status.failure or None,
         "failureOf": status.failure_of if status.failure and status.failure_of else None,
+        "failureDetails": _json(_failure_details(status.failure_details)) if status.failure else None,
         "formed": "true" if status.formed else None,
         "finished": "true" if status.finished else None,
         "destroying": "true" if status.destroying else None,
@@ -210,6 +225,7 @@ def parse_status(known: Object) -> InstanceStatus:
     """The status that a ConfigMap holds. What is missing or garbled in it reads as empty. Pure."""
     data: dict[str, str] = known.get("data") or {}
     declared = _loaded(data, "declared", None)
+    details = _loaded(data, "failureDetails", {})
     return InstanceStatus(
         phase=data.get("phase", ""),
         conditions=tuple(
@@ -222,6 +238,11 @@ def parse_status(known: Object) -> InstanceStatus:
         done=tuple(_loaded(data, "done", [])),
         failure=data.get("failure", ""),
         failure_of=data.get("failureOf", ""),
+        failure_details=FailureDetails(
+            by_agent=details.get("byAgent") is True,
+            pod_problems=tuple(details.get("podProblems") or ()),
+            summary=str(details.get("summary") or ""),
+        ),
         formed=data.get("formed") == "true",
         finished=data.get("finished") == "true",
         destroying=data.get("destroying") == "true",
@@ -296,6 +317,10 @@ def _condition(condition: Condition) -> dict[str, str]:
         "reason": condition.reason,
         "message": condition.message,
     }
+
+
+def _failure_details(details: FailureDetails) -> dict[str, Any]:
+    return {"byAgent": details.by_agent, "podProblems": list(details.pod_problems), "summary": details.summary}
 
 
 def _declared(declared: Declared) -> dict[str, Any]:

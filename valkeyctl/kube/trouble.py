@@ -8,7 +8,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from valkeyctl.dataplane import Condition, Member, Status
 from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.dataplane.view import Unreachable, Why
-from valkeyctl.dataplane.wording import where
 from valkeyctl.kube.access import age_s
 from valkeyctl.kube.labels import SENTINEL_CONTAINER, SERVER_CONTAINER
 from valkeyctl.kube.pods import (
@@ -43,13 +42,7 @@ def trouble(facts: Sequence[PodFacts]) -> list[str]:
 
 def with_pods(what: str, lines: Sequence[str]) -> str:
     """`what`, and after it the lines of `trouble`: `Pods can't start. Pods: sessions-s0-0: ErrImagePull (…)`."""
-    return f"{what}{_sentence(lines)}" if lines else what
-
-
-def without_pods(told: str, lines: Sequence[str]) -> str:
-    """The same without these lines, where they are told elsewhere. What differs from them in anything stays whole."""
-    # Without the end of the sentence the first of several lines would be cut out, and the rest left.
-    return re.sub(rf"{re.escape(_sentence(lines))}(?=\.|$)", "", told) if lines else told
+    return f"{what}. Pods: {'; '.join(lines)}" if lines else what
 
 
 def pod_conditions(facts: Sequence[PodFacts]) -> tuple[Condition, ...]:
@@ -119,7 +112,7 @@ def why_silent(fact: PodFacts, outcome: object) -> str:
         # One word for each: the conditions say more, and once for all that share it.
         return fact.reason
     if isinstance(outcome, Unreachable):
-        told = outcome.detail.removeprefix(f"{where(outcome.endpoint)}: ")
+        told = outcome.cause or outcome.detail
         return f"{told}; {fact.killed}" if fact.killed else told
     return f"Pod is {fact.phase}"
 
@@ -170,7 +163,7 @@ def _advice_on_the_overdue(same: Sequence[PodFacts]) -> Iterator[str]:
 
 
 def _advice_on_a_crash(fact: PodFacts) -> str:
-    if OUT_OF_MEMORY in fact.message:
+    if fact.out_of_memory:
         # Its log ends in the middle, and says nothing of it.
         return _more_memory(fact)
     container = f" -c {fact.container}" if fact.container else ""
@@ -215,10 +208,6 @@ def _image_setting(fact: PodFacts) -> str:
 
 def _is_sentinel(fact: PodFacts) -> bool:
     return isinstance(fact.member, Sentinel)
-
-
-def _sentence(lines: Sequence[str]) -> str:
-    return f". Pods: {'; '.join(lines)}"
 
 
 def _by_cause(facts: Sequence[PodFacts]) -> list[list[PodFacts]]:

@@ -9,23 +9,19 @@ from dataclasses import dataclass, field, replace
 from valkeyctl.dataplane import Condition, Phase, Progress
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import DeadlineExceeded, Interrupted, ValkeyctlError
-from valkeyctl.dataplane.loop import READY
+from valkeyctl.dataplane.steps import CompletedStep, WaitReason
 from valkeyctl.kube.access import Api
 from valkeyctl.kube.errors import KubeError, LeaseHeld
 from valkeyctl.kube.events import Recorder
 from valkeyctl.kube.pods import PodFacts
-from valkeyctl.kube.status import Declared, InstanceStatus, write_status
+from valkeyctl.kube.status import Declared, FailureDetails, InstanceStatus, write_status
 from valkeyctl.kube.trouble import advice, trouble, with_pods
 from valkeyctl.lifecycle.props import Place
 from valkeyctl.lifecycle.pulumi_compat import Engine
 
-#: What stands in the line of a step that a person wants to be shouted at.
-SHOUTED = ("TAKE OVER", "ARE DROPPED")
 _BAD = (Phase.DEGRADED, Phase.FAILED, Phase.UNREACHABLE)
 MORE_TIME = "Run it again: it goes on from here. `timeoutSeconds` gives it more time."
 """What to do where only the time was too short."""
-_IN_SYNC = "is in sync with"
-"""What stands in the line of a wait for a replica's copy."""
 _MORE_ROOM = (
     "A replica that copies everything again and again, under heavy writes, needs more room for them: a larger memory "
     "limit, or `client-output-buffer-limit` below `config`."
@@ -73,20 +69,20 @@ class Account:
         )
         self.write()
 
-    def keep(self, lines: Sequence[str]) -> None:
+    def keep(self, steps: Sequence[CompletedStep]) -> None:
         """Keeps steps that were done: in the output, in Events, in the status."""
-        for line in lines:
-            (self.engine.warn if any(word in line for word in SHOUTED) else self.engine.info)(line)
-            self.recorder.step(line)
-        if lines:
-            self._done = (*self._done, *lines)
+        for step in steps:
+            (self.engine.warn if step.discards_writes else self.engine.info)(step.message)
+            self.recorder.step(step.message, step.shards)
+        if steps:
+            self._done = (*self._done, *(step.message for step in steps))
             self.status = replace(self.status, done=self._done)
             self.write()
 
     def progress(self, now: Progress, prefix: str = "", *, more_to_do: bool = False) -> None:
         """Shows a line, and keeps each step that was done. `more_to_do`: that all is right isn't the end of it."""
         self.keep(now.new)
-        if now.text == READY and more_to_do:
+        if now.ready and more_to_do:
             return
         if now.text != self._told:
             self._told = now.text
@@ -134,16 +130,23 @@ class Account:
         # Servers go on moving slots though the time is over; any other phase would belie how this `up` ended.
         goes_on = phase is Phase.REBALANCING and isinstance(error, DeadlineExceeded)
         told = phase if phase in _BAD or goes_on else Phase.FAILED
-        what = with_pods(error.what, trouble(facts)) + (f". {risk}" if risk else "")
+        pod_problems, suffix = trouble(facts), f". {risk}" if risk else ""
+        what = with_pods(error.what, pod_problems) + suffix
         failure = f"{what}. {error.remedy}".rstrip()
-        self.status = replace(self.status, phase=str(told), failure=failure, failure_of=self.status.observer)
+        details = FailureDetails(
+            pod_problems=tuple(pod_problems), summary=f"{error.what}{suffix}. {error.remedy}".rstrip()
+        )
+        self.status = replace(
+            self.status, phase=str(told), failure=failure, failure_of=self.status.observer, failure_details=details
+        )
         self.write()
         self.recorder.phase(str(told), what, bad=True)
         if isinstance(error, LeaseHeld | Interrupted):
             return error
         # Single steps have less time, which nobody can give them more of.
         late = isinstance(error, DeadlineExceeded) and time.monotonic() >= self.deadline.at
-        remedy = error.remedy or _remedy(advice(facts), late=late, copies=_IN_SYNC in error.what)
+        syncing = isinstance(error, DeadlineExceeded) and WaitReason.REPLICA_SYNC in error.wait_reasons
+        remedy = error.remedy or _remedy(advice(facts), late=late, copies=syncing)
         # The instance is named in any case.
         where = "" if error.where == self.place.instance else error.where
         return ConvergeFailed(f"{self.place.instance} is {told}: {what}", where=where, remedy=remedy)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from contextlib import suppress
+from enum import StrEnum
 
 from valkeyctl.dataplane.fitness import judge
 from valkeyctl.dataplane.tls import Certificates
@@ -25,15 +26,19 @@ _REST = (
 _ANOTHER_SET = "Put it back as it was. Make another set, and have the instances refer to that one when they change."
 
 
-SERVERS, ITS_SENTINELS, SENTINELS = "the servers", "its Sentinels", "the Sentinels"
-"""Who runs: of an instance, or, the last, a set of Sentinels by itself."""
+class PodGroup(StrEnum):
+    """The running Pods that a TLS change affects. The values are for display; compare with the members."""
+
+    SERVERS = "the servers"
+    OWN_SENTINELS = "its Sentinels"
+    SHARED_SENTINELS = "the Sentinels"
 
 
-def refuse_other_language(place: Place, secret: str, running: Iterable[Object], who: str) -> None:
+def refuse_other_language(place: Place, secret: str, running: Iterable[Object], who: PodGroup) -> None:
     """Refuses to bring or take TLS, or to change its authority, beside those who run. Errors: ChangeRefused, those of
     the API.
 
-    `secret`: the declared certificates, "" for none. `running`: the Pods that run. `who` they are: see `SERVERS`.
+    `secret`: the declared certificates, "" for none. `running`: the Pods that run. `who`: their group.
     """
     api = api_of(place)
     former = {mounted_certificates(pod) for pod in running}
@@ -44,18 +49,18 @@ def refuse_other_language(place: Place, secret: str, running: Iterable[Object], 
             refuse_strangers(former_ones, declared, one, who)
 
 
-def refuse_change(former: Collection[str], secret: str, who: str) -> None:
+def refuse_change(former: Collection[str], secret: str, who: PodGroup) -> None:
     """The same by the Secrets that Pods mount. Pure."""
     if any(bool(one) != bool(secret) for one in former):
         speaking = "speak no TLS, and it is declared" if secret else "speak TLS, and none is declared"
         raise ChangeRefused(
             f"{who} {speaking}: they can't change over one by one",
             where="tls",
-            remedy=_ANOTHER_SET if who == SENTINELS else _REST,
+            remedy=_ANOTHER_SET if who is PodGroup.SHARED_SENTINELS else _REST,
         )
 
 
-def refuse_strangers(former: Certificates, declared: Certificates, name: str, who: str = SERVERS) -> None:
+def refuse_strangers(former: Certificates, declared: Certificates, name: str, who: PodGroup = PodGroup.SERVERS) -> None:
     """Refuses certificates that don't trust those that run, or aren't trusted by them. `name`: the Secret of these.
     Pure.
     """

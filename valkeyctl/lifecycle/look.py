@@ -18,6 +18,7 @@ from valkeyctl.dataplane.observe import observe
 from valkeyctl.dataplane.plan import plan
 from valkeyctl.dataplane.report import report
 from valkeyctl.dataplane.room import Crowded, crowded
+from valkeyctl.dataplane.rounds import PlanLine
 from valkeyctl.dataplane.slots import EMPTY, union
 from valkeyctl.dataplane.steps import HandOver
 from valkeyctl.dataplane.upgrade import upgraded_first
@@ -105,14 +106,14 @@ def look(
     found = report(replace(spec, primaries={}), view)
     planned = plan(upgraded_first(spec, view, outdated=outdated), view)
     steps = planned.steps if isinstance(planned, Steps) else ()
-    todo = tuple(step.describe() for step in steps if not isinstance(step, HandOver))
+    todo = tuple(PlanLine(step.describe()) for step in steps if not isinstance(step, HandOver))
     if not isinstance(planned, Steps | Done):
-        todo = (f"{planned.reason}. {planned.remedy}",)
+        todo = (PlanLine(f"{planned.reason}. {planned.remedy}", blocked=planned),)
     left: list[str] = []
     if isinstance(planned, Done) and spec.leaving:
         with suppress(ValkeyctlError):  # whoever reads must not fail for want of it: `destroy` would, too
             left = idle_shards(session.directory, Knowledge(spec, view), sure_after_s=0.0)
-    todo = (*todo, *(f"{name}: stop its Pods; the shard isn't declared, and has left" for name in left))
+    todo = (*todo, *(PlanLine(f"{name}: stop its Pods; the shard isn't declared, and has left") for name in left))
     rolling = forecast(spec, view, pods)
     right = isinstance(planned, Done) and not outdated and not left
     k, keys = Knowledge(session.spec, view), weight.keys if weight else {}

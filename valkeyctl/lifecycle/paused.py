@@ -18,8 +18,8 @@ from valkeyctl.kube.directory import Directory
 from valkeyctl.kube.errors import KubeError
 from valkeyctl.kube.events import Recorder
 from valkeyctl.kube.paused import paused_condition, running_pods
-from valkeyctl.kube.pods import pod_facts
-from valkeyctl.kube.status import Declared, InstanceStatus, read_status, write_status
+from valkeyctl.kube.pods import TERMINATING, pod_facts
+from valkeyctl.kube.status import Declared, FailureDetails, InstanceStatus, read_status, write_status
 from valkeyctl.kube.trouble import trouble, with_pods
 from valkeyctl.lifecycle.account import ConvergeFailed
 from valkeyctl.lifecycle.look import Seen, is_told, place_outputs
@@ -106,6 +106,7 @@ def rest(resting: Rest, engine: Engine, tell: Callable[[str], None], *, formed: 
             declared=told,
             done=(),
             failure="",
+            failure_details=FailureDetails(),
             observer=f"up of {place.owner}",
         )
         write_status(api, place.namespace, place.instance, place.owner, status)
@@ -200,7 +201,7 @@ def _declared_pods(directory: Directory, shards: int) -> list[Object]:
 def _not_gone(place: Place, directory: Directory, pods: Sequence[Object]) -> ConvergeFailed:
     names = sorted(str(pod["metadata"]["name"]) for pod in pods)
     members = [member for pod in pods if (member := directory.member_of(pod)) is not None]
-    lines = [line for line in trouble(pod_facts(directory, sorted(members))) if "Terminating" not in line]
+    lines = trouble([fact for fact in pod_facts(directory, sorted(members)) if fact.reason != TERMINATING])
     more = f" and {len(names) - _SHOWN} more" if len(names) > _SHOWN else ""
     return ConvergeFailed(
         with_pods(f"{place.instance} is not paused: {', '.join(names[:_SHOWN])}{more} haven't stopped", lines),

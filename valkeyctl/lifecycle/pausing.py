@@ -14,10 +14,9 @@ from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane import Dialer, Endpoint, Member, Plan, Progress, Spec, View
 from valkeyctl.dataplane.converge import converge
-from valkeyctl.dataplane.disks import WRITES_LOG
+from valkeyctl.dataplane.disks import DiskProblem
 from valkeyctl.dataplane.errors import Blocked, DeadlineExceeded, Interrupted, ValkeyctlError
 from valkeyctl.dataplane.holding import disk_troubles, hold_writes, log_troubles, release_writes, tell_settings
-from valkeyctl.dataplane.loop import READY
 from valkeyctl.dataplane.plan_pause import in_sync_with_primary, plan_pause, serving_primaries, silent_shards
 from valkeyctl.kube.access import Api
 from valkeyctl.kube.directory import Directory
@@ -96,8 +95,8 @@ def pause(place: Place, declared: Pausing, engine: Engine, tell: Callable[[str],
     if not members or not holds_data(found.api, place):
         return
     # A Pod that its StatefulSet doesn't select would run on, and take writes.
-    for line in put_back_labels(found.api, pod_facts(found.directory, sorted(members))):
-        engine.info(line)
+    for step in put_back_labels(found.api, pod_facts(found.directory, sorted(members))):
+        engine.info(step.message)
     in_sync = _await_whole(found, members, engine, tell)
     with hold_for_up(found.api, place, engine, tell) as lease:
 
@@ -161,7 +160,7 @@ def _await_whole(
         seen = error.view if isinstance(error.view, View) else found.look()
         silent = silent_shards(found.spec, seen)
         _refuse_silent(found, [member for member in sorted(members) if member.shard in silent])
-        engine.warn(f"it is paused as it is: {error.what.partition('. ')[2] or error.what}")
+        engine.warn(f"it is paused as it is: {error.pending}")
         return members & in_sync_with_primary(found.spec, seen)
     return members
 
@@ -226,7 +225,7 @@ def _without_log(dialer: Dialer, endpoints: Mapping[Member, Endpoint]) -> Mappin
     while True:
         troubles = log_troubles(dialer, endpoints)
         endpoints = {member: endpoints[member] for member in troubles}
-        if WRITES_LOG not in troubles.values() or time.monotonic() >= until:
+        if DiskProblem.AOF_REWRITING not in troubles.values() or time.monotonic() >= until:
             return troubles
         time.sleep(0.5)
 
@@ -251,9 +250,9 @@ def hold_until_equal(
         try:
             primaries = await_equal()
         except DeadlineExceeded as error:
-            what = error.what.partition(". ")[2] or error.what
             raise Blocked(
-                f"it can't be paused now: the copies aren't equal {EQUAL_S:.0f} s after the last write: {what}",
+                f"it can't be paused now: the copies aren't equal {EQUAL_S:.0f} s after the last write: "
+                f"{error.pending}",
                 where=instance,
                 remedy="See `valkeyctl status`, and run it again.",
             ) from error
@@ -288,7 +287,7 @@ def _converge(
     may_go_on: Callable[[], None],
 ) -> View:
     def progress(now: Progress) -> None:
-        if now.text != READY:  # It isn't about what is declared.
+        if not now.ready:  # It isn't about what is declared.
             tell(f"before all Pods stop: {now.text}")
 
     return converge(

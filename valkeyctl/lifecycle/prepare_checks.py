@@ -32,7 +32,7 @@ from valkeyctl.lifecycle.changes import (
 )
 from valkeyctl.lifecycle.first_up import refuse_what_stands
 from valkeyctl.lifecycle.kinds import refuse_another_kind
-from valkeyctl.lifecycle.languages import ITS_SENTINELS, SENTINELS, SERVERS, refuse_other_language
+from valkeyctl.lifecycle.languages import PodGroup, refuse_other_language
 from valkeyctl.lifecycle.prepare_props import (
     architecture_of,
     claims_of,
@@ -167,9 +167,9 @@ def _running_sentinels(place: Place, name: str) -> Sequence[Object]:
 def refuse_other_tls(props: Props, running: Sequence[Object]) -> None:
     """Refuses to bring or take TLS, or to change its authority, beside servers or Sentinels that run."""
     place, secret = place_of(props), str((props.get("tls") or {}).get("secretName") or "")
-    refuse_other_language(place, secret, running, SERVERS if has_servers(props) else SENTINELS)
+    refuse_other_language(place, secret, running, PodGroup.SERVERS if has_servers(props) else PodGroup.SHARED_SENTINELS)
     if (watch := sentinels_of(props)) is not None and watch.own and watch.set_name:
-        refuse_other_language(place, secret, _running_sentinels(place, watch.set_name), ITS_SENTINELS)
+        refuse_other_language(place, secret, _running_sentinels(place, watch.set_name), PodGroup.OWN_SENTINELS)
 
 
 def refuse_older_servers(olds: Props, props: Props) -> None:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from valkeyctl.dataplane import Member
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import Blocked, DeadlineExceeded
+from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.kube.access import Api, Object, path_of
 from valkeyctl.kube.directory import Directory
 from valkeyctl.kube.eviction import delete_now, evict
@@ -39,7 +40,7 @@ class Hands:
     """
 
     may_go_on: Callable[[], None]
-    did: Callable[[str], None]
+    did: Callable[[CompletedStep], None]
     warn: Callable[[str], None]
     tell: Callable[[str], None]
     replaced: Callable[[Sequence[Member]], None]
@@ -135,7 +136,7 @@ class Replacing:
             if step.loses:
                 self.hands.warn(f"{fact.pod}: the data goes with the Pod, as `allowDataLoss` permits")
             why = f", which couldn't start ({fact.reason or fact.phase})" if step.idle else ""
-            self.hands.did(f"{member}: replace its Pod{why}")
+            self.hands.did(CompletedStep(f"{member}: replace its Pod{why}", frozenset({member.shard})))
         if gone:
             self.hands.replaced(gone)
             # What is known of these Pods is known to be wrong now.

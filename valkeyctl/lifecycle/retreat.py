@@ -68,8 +68,8 @@ def retreat(place: Place, declared: Retreating, engine: Engine, tell: Callable[[
     keep = 1 + declared.replicas
 
     def progress(now: Progress) -> None:
-        for line in now.new:
-            engine.info(line)
+        for step in now.new:
+            engine.info(step.message)
         tell(now.text)
 
     with hold_for_up(found.api, place, engine, tell) as lease:
@@ -93,7 +93,7 @@ def retreat(place: Place, declared: Retreating, engine: Engine, tell: Callable[[
             )
         except DeadlineExceeded as error:
             raise Blocked(
-                f"replicas can't be taken out now, and none was: {error.what.partition('. ')[2] or error.what}",
+                f"replicas can't be taken out now, and none was: {error.pending}",
                 where=place.instance,
                 remedy=f"Bring the instance into order with its present replicas first, then declare "
                 f"{declared.replicas}.",

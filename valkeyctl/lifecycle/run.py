@@ -16,6 +16,7 @@ from valkeyctl.dataplane.knowledge import Knowledge
 from valkeyctl.dataplane.observe import observe
 from valkeyctl.dataplane.report import DISKS, report
 from valkeyctl.dataplane.room_check import RoomCheck
+from valkeyctl.dataplane.steps import AssignSlots
 from valkeyctl.dataplane.versions import numbers_of
 from valkeyctl.dataplane.wording import so_many
 from valkeyctl.kube.blank import with_blank
@@ -106,7 +107,7 @@ class _Work:
         self.watch = PodWatch(session.directory, lambda line: account.tell(f"{self.pods.progress}{line}"))
         hands = Hands(
             may_go_on=self.may_go_on,
-            did=lambda line: account.keep((line,)),
+            did=lambda step: account.keep((step,)),
             warn=self.engine.warn,
             tell=account.tell,
             replaced=self.watch.patience.forget,
@@ -183,7 +184,8 @@ class _Work:
 
     def progress(self, now: Progress) -> None:
         """Shows a line, and keeps each step that was done: in the output, in Events, in the status."""
-        if self.account.status.formed and not self._loss_told and any("assign slots" in line for line in now.new):
+        assigned_slots = any(step.step_type is AssignSlots for step in now.new)
+        if self.account.status.formed and not self._loss_told and assigned_slots:
             self._loss_told = True
             self.engine.warn(
                 "servers without data get slots that had an owner before: what these held is gone, functions too"

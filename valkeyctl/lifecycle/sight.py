@@ -9,7 +9,7 @@ from typing import Any, Protocol, TypeVar
 
 from valkeyctl.dataplane import Condition, Phase, Status
 from valkeyctl.dataplane.observe import PATIENT_TIMEOUT_S
-from valkeyctl.dataplane.rounds import Blocked, Done
+from valkeyctl.dataplane.rounds import Blocked, Done, PlanLine
 
 
 @dataclass(frozen=True)
@@ -25,7 +25,7 @@ class Sight:
     """
 
     right: bool
-    todo: tuple[str, ...] = ()
+    todo: tuple[PlanLine, ...] = ()
     told_to_agents: bool = False
     problem: str = ""
     rolling: tuple[str, ...] = ()
@@ -43,7 +43,7 @@ class Sight:
     @property
     def steps(self) -> tuple[str, ...]:
         """`todo` without what `loss` tells."""
-        return tuple(line for line in self.todo if self.at_stake is None or self.at_stake.reason not in line)
+        return tuple(line.text for line in self.todo if self.at_stake is None or line.blocked != self.at_stake)
 
     def needs_nothing(self, outputs: Mapping[str, Any]) -> bool:
         """Whether an `up` has nothing to bring about, nor to correct in these outputs of a resource: what a refresh

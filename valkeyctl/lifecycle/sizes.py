@@ -9,27 +9,29 @@ from collections.abc import Collection
 
 from valkeyctl.dataplane import Member
 from valkeyctl.dataplane.knowledge import PATIENCE_S, Knowledge
+from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.dataplane.wording import so_many
 from valkeyctl.kube.access import path_of
 from valkeyctl.kube.directory import Directory, shard_of
 
 
-def put_back_sizes(directory: Directory, members: Collection[Member]) -> list[str]:
+def put_back_sizes(directory: Directory, members: Collection[Member]) -> list[CompletedStep]:
     """Has every StatefulSet ask for all of its declared `members`; a line for each that didn't. Idempotent.
 
     An `up` writes StatefulSets before it comes here, unless its state has them right already: after a pause that was
     killed, or `kubectl scale`, that is wrong until it is refreshed.
     """
-    told: list[str] = []
+    told: list[CompletedStep] = []
     for name, shard, asked in _asked(directory):
         wanted = sum(1 for member in members if member.shard == shard)
         if asked is not None and asked < wanted:
             _ask_for(directory, name, wanted)
-            told.append(f"{name}: asks for {so_many(wanted, 'Pod')} again, as declared; it asked for {asked}")
+            message = f"{name}: asks for {so_many(wanted, 'Pod')} again, as declared; it asked for {asked}"
+            told.append(_scaled(directory, name, message))
     return told
 
 
-def make_room(directory: Directory, k: Knowledge, *, sure_after_s: float = PATIENCE_S) -> list[str]:
+def make_room(directory: Directory, k: Knowledge, *, sure_after_s: float = PATIENCE_S) -> list[CompletedStep]:
     """Has the StatefulSets of shards that have left ask for no Pod; a line for each that did. Idempotent.
 
     For Pods that find no room: Pulumi deletes those StatefulSets only when the `Topology` is done, which waits for
@@ -37,10 +39,10 @@ def make_room(directory: Directory, k: Knowledge, *, sure_after_s: float = PATIE
     never ready, would keep others from being evicted. Should the shards be declared again, they get their number back
     as above.
     """
-    told: list[str] = []
+    told: list[CompletedStep] = []
     for name in idle_shards(directory, k, sure_after_s=sure_after_s):
         _ask_for(directory, name, 0)
-        told.append(f"{name}: asks for no Pod any more; the shard has left")
+        told.append(_scaled(directory, name, f"{name}: asks for no Pod any more; the shard has left"))
     return told
 
 
@@ -70,6 +72,12 @@ def _asked(directory: Directory) -> list[tuple[str, int | None, int | None]]:
         name, asked = str(workload["metadata"]["name"]), (workload.get("spec") or {}).get("replicas")
         found.append((name, shard_of(name, directory.instance), None if asked is None else int(asked)))
     return found
+
+
+def _scaled(directory: Directory, name: str, message: str) -> CompletedStep:
+    """Return the record that reports a change of the replica count of the StatefulSet `name`."""
+    shard = shard_of(name, directory.instance)
+    return CompletedStep(message, frozenset(() if shard is None else (shard,)))
 
 
 def _ask_for(directory: Directory, name: str, replicas: int) -> None:

@@ -155,7 +155,7 @@ def _refusal(api: Api, path: str, spec: Object, *, untold: str = "") -> str:
     try:
         api.merge(f"{path}?dryRun=All", {"spec": spec})
     except (ApiForbidden, ApiInvalid) as error:
-        return untold if _NO_ANSWER.search(error.what) else error.what
+        return untold if _NO_ANSWER.search(error.server_message) else error.what
     return ""
 
 

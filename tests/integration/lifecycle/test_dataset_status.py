@@ -72,7 +72,7 @@ def test_what_is_wrong_is_told_with_what_to_do(stage: Stage) -> None:
     by_pod = {one.pod: one for one in told.members}
     assert "a second primary beside s0-0" in by_pod["sessions-s0-2"].problem
     assert by_pod["sessions-s0-1"].role == "unreachable"
-    assert any("s0-2: stop being a second primary" in line for line in told.todo)
+    assert any("s0-2: stop being a second primary" in line.text for line in told.todo)
     assert next(one.reason for one in told.conditions if one.type == "EndpointsRight") == "NotAsSeen"
 
 
@@ -148,7 +148,7 @@ def test_sentinels_of_a_former_template_are_told_where_this_instance_replaces_th
     names = ", ".join(f"sessions-sentinel-{ordinal}" for ordinal in range(3))
     assert condition(told, "PodsOutdated") == ("RevisionBehind", f"still run the former template: {names}")
     assert {one.problem for one in told.sentinels} == {"old Pod template"}
-    assert told.todo == (f"replace the Pods that are older than their template: {names}",)
+    assert [line.text for line in told.todo] == [f"replace the Pods that are older than their template: {names}"]
     stage.update(sentinel={**sentinel(), "own": False})
     assert condition(seen(stage), "PodsOutdated") == ("AllCurrent", "")
 

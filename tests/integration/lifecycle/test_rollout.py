@@ -20,6 +20,7 @@ from tests.unit.kube.pods_made import PODS, SETS, unschedulable, workload
 from valkeyctl.dataplane import Member, Spec, planned_layout
 from valkeyctl.dataplane.errors import Interrupted
 from valkeyctl.dataplane.knowledge import Knowledge
+from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.kube.directory import Directory
 from valkeyctl.kube.errors import KubeError
 from valkeyctl.lifecycle import patience, pod_watch, prepare_steps, refusals, replacing, run
@@ -296,7 +297,7 @@ def test_shards_leave_though_the_replicas_that_need_their_room_arent_there(
     fleet.spec = Spec("sessions", 1, 1, planned_layout(1), formed=True)
     sets.declare(GOOD)
 
-    def then_it_fits(directory: Directory, k: Knowledge, **how: float) -> list[str]:
+    def then_it_fits(directory: Directory, k: Knowledge, **how: float) -> list[CompletedStep]:
         told = make_room(directory, k, **how)
         if told:
             single.fake.remove(f"{PODS}/sessions-{left}")

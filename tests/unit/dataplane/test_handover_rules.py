@@ -14,7 +14,7 @@ from valkeyctl.dataplane.model import Spec
 from valkeyctl.dataplane.plan import plan as plan_of
 from valkeyctl.dataplane.plan_roles import leaving_primaries, plan_retreat, plan_roles
 from valkeyctl.dataplane.report import report as report_of
-from valkeyctl.dataplane.steps import Forget, HandOver, Remind, describe_all
+from valkeyctl.dataplane.steps import Forget, HandOver, Remind, summarize_steps
 
 WANTED = replace(SPEC, formed=True, primaries={0: 1, 2: 1})
 
@@ -121,7 +121,8 @@ def test_a_role_elsewhere_is_no_fault_where_nobody_declares_it() -> None:
 
 def test_many_handovers_are_told_in_one_line() -> None:
     steps = [HandOver(Member(shard, 1), Member(shard, 0)) for shard in range(6)]
-    assert describe_all(steps) == ("take the primaries' roles over at s0-1, s1-1, s2-1, s3-1, s4-1, s5-1",)
+    (summary,) = summarize_steps(steps)
+    assert summary.message == "take the primaries' roles over at s0-1, s1-1, s2-1, s3-1, s4-1, s5-1"
 
 
 # --- roles alone -----------------------------------------------------------------------------------------------------

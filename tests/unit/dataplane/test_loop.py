@@ -14,7 +14,7 @@ from valkeyctl.dataplane import lookout as lookouts
 from valkeyctl.dataplane.lookout import Lookout
 from valkeyctl.dataplane.loop import TRIES, run
 from valkeyctl.dataplane.rounds import Gathered, Plan, Round
-from valkeyctl.dataplane.steps import AtMember, Wait
+from valkeyctl.dataplane.steps import AtMember, Wait, WaitReason
 
 M = Member(0, 0)
 N = Member(0, 1)
@@ -81,7 +81,14 @@ def test_it_takes_steps_until_the_plan_is_done_and_returns_what_showed_it() -> N
     assert work.looks == 4
     assert told[-1].done == ("add one",) * 3
     assert told[0].text == "it is 0; 1 step"
-    assert told[-1].text.startswith("Ready")
+    assert [one.ready for one in told] == [False, False, False, True]
+
+
+def test_a_timeout_carries_the_pending_waits_as_fields() -> None:
+    wait = Wait(M, "any text", WaitReason.REPLICA_SYNC)
+    with pytest.raises(errors.DeadlineExceeded) as raised:
+        go(Counting(lambda _: Round((), (wait,))), deadline_s=0.0)
+    assert (raised.value.pending, raised.value.wait_reasons) == (wait.describe(), {WaitReason.REPLICA_SYNC})
 
 
 def test_at_the_goal_it_does_nothing() -> None:

@@ -132,9 +132,9 @@ def test_addresses_come_from_the_directory_alone() -> None:
 
 def test_many_steps_of_a_kind_are_one_line() -> None:
     few = [steps.Introduce(S00, S01), steps.SetEpoch(S10, 3)]
-    assert steps.describe_all(few) == ("s0-0: meet s0-1", "s1-0: set config epoch 3")
+    assert [step.message for step in steps.summarize_steps(few)] == ["s0-0: meet s0-1", "s1-0: set config epoch 3"]
     many = [steps.Replicate(Member(shard, 1), Member(shard, 0), "") for shard in range(12)]
-    assert steps.describe_all(many) == (
+    assert tuple(step.message for step in steps.summarize_steps(many)) == (
         "attach to their primaries s0-1, s1-1, s2-1, s3-1, s4-1, s5-1, s6-1, s7-1 and 4 more",
     )
 
@@ -142,13 +142,13 @@ def test_many_steps_of_a_kind_are_one_line() -> None:
 def test_tells_changes_only() -> None:
     told: list[Progress] = []
     teller = Teller(told.append)
-    teller.say("forming", ("a",), new=("s0-0: meet s0-1",))
+    teller.say("forming", ("a",), new=(steps.CompletedStep("s0-0: meet s0-1"),))
     teller.say("forming", ("a",))
     teller.say("forming", ("b",))
-    teller.say("forming", ("b",), new=("s0-0: meet s1-0",))
+    teller.say("forming", ("b",), new=(steps.CompletedStep("s0-0: meet s1-0"),))
     assert [(line.new, line.waiting) for line in told] == [
-        (("s0-0: meet s0-1",), ("a",)),
+        ((steps.CompletedStep("s0-0: meet s0-1"),), ("a",)),
         ((), ("b",)),
-        (("s0-0: meet s1-0",), ("b",)),
+        ((steps.CompletedStep("s0-0: meet s1-0"),), ("b",)),
     ]
     assert told[-1].done == ("s0-0: meet s0-1", "s0-0: meet s1-0")

@@ -17,6 +17,7 @@ from valkeyctl.kube.access import Api
 from valkeyctl.kube.errors import ApiError, ApiNotFound, LeaseHeld
 from valkeyctl.kube.holder import Holder, this_process
 from valkeyctl.kube.lease import (
+    AGENT_ANNOTATION,
     HOLDER_ANNOTATION,
     WISH_ANNOTATION,
     AgentTurn,
@@ -26,6 +27,7 @@ from valkeyctl.kube.lease import (
     acquire,
     ensure_lease,
     hold,
+    holds_as_agent,
 )
 
 PATH = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions"
@@ -402,11 +404,20 @@ def test_an_agent_that_does_not_stop_is_named_and_its_own_wish_is_no_sign_of_lif
     ensure_lease(api, "valkey", "sessions", OWNER)
     dead = this_process("agent sessions-s1-1")
     fake.objects[PATH]["metadata"]["annotations"][HOLDER_ANNOTATION] = dead.as_json()
+    fake.objects[PATH]["metadata"]["annotations"][AGENT_ANNOTATION] = dead.identity
     fake.objects[PATH]["spec"] = {"holderIdentity": dead.identity, "leaseDurationSeconds": 1}
     began = time.monotonic()
     lease = taken(api, timing=replace(FAST, agent_patience_s=0.2))
     assert time.monotonic() - began >= 1.0
     lease.release()
+
+
+def test_an_agent_holder_is_recognized_regardless_of_its_purpose_text(api: Api, fake: FakeApi) -> None:
+    for purpose, by_agent in (("any text", True), ("agent sessions-s0-0", False)):
+        lease = acquire(api, Claim("valkey", "sessions", OWNER, this_process(purpose), FAST, by_agent=by_agent))
+        assert holds_as_agent(fake.objects[PATH]) is by_agent
+        lease.release()
+        assert not holds_as_agent(fake.objects[PATH])
 
 
 def test_two_ups_never_wish(api: Api, fake: FakeApi) -> None:

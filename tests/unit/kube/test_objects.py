@@ -129,16 +129,16 @@ def test_saying_the_same_again_raises_a_count(api: Api, fake: FakeApi) -> None:
     assert first["source"] == {"component": "valkeyctl"}
 
 
-def test_a_step_is_told_on_the_shards_that_it_names(api: Api, fake: FakeApi) -> None:
+def test_step_events_go_to_the_given_shards_regardless_of_the_message(api: Api, fake: FakeApi) -> None:
     recorder = Recorder(api, "valkey", "sessions", [made(0), made(1), made(2)])
-    recorder.step("s1-1: replicate s1-0")
-    recorder.step("s0-0: meet s2-1")
+    recorder.step("s2-1: replicate s2-0", {1})
+    recorder.step("s0-0: meet s2-1", {0, 2})
     recorder.step("something about everything")
     told = sorted((e["involvedObject"]["name"], e["message"]) for e in _events(fake))
     assert told == [
         ("sessions-s0", "s0-0: meet s2-1"),
         ("sessions-s0", "something about everything"),
-        ("sessions-s1", "s1-1: replicate s1-0"),
+        ("sessions-s1", "s2-1: replicate s2-0"),
         ("sessions-s2", "s0-0: meet s2-1"),
     ]
 

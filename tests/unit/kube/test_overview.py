@@ -16,13 +16,13 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pods_made import PODS, SETS, pod, unschedulable, waiting, workload
 from valkeyctl.cli import _amiss, _remarks, app, code_of
 from valkeyctl.dataplane import Blocked, Condition, Done, Member, Status
-from valkeyctl.dataplane.rounds import Round
-from valkeyctl.dataplane.steps import Wait
+from valkeyctl.dataplane.rounds import PlanLine, Round
+from valkeyctl.dataplane.steps import Wait, WaitReason
 from valkeyctl.kube.access import Api
 from valkeyctl.kube.dataset_overview import lines_of
 from valkeyctl.kube.errors import ApiForbidden
 from valkeyctl.kube.overview import Overview, find_instances, wrong
-from valkeyctl.kube.status import Declared, InstanceStatus, write_status
+from valkeyctl.kube.status import Declared, FailureDetails, InstanceStatus, write_status
 
 OWNER = "acme/valkey/prod/sessions"
 
@@ -120,20 +120,25 @@ def test_an_up_that_was_killed_elsewhere_is_not_waited_for(
 
 
 def test_the_failure_is_the_one_whose_it_was(api: Api, fake: FakeApi, tmp_path: Path) -> None:
-    for whose, said in (
-        ("up of acme/valkey/prod/sessions", "the last `up` failed: no"),
-        ("agent sessions-s0-0", "agent sessions-s0-0 could not heal it: no"),
-        ("", "the last work on it failed: no"),
+    for whose, by_agent, said in (
+        ("any text", False, "the last `up` failed: no"),
+        ("up north", True, "up north could not heal it: no"),
     ):
-        status = InstanceStatus("Failed", failure="no", failure_of=whose, declared=Declared(1, 0, 1))
+        details = FailureDetails(by_agent=by_agent)
+        status = InstanceStatus(
+            "Failed", failure="no", failure_of=whose, failure_details=details, declared=Declared(1, 0, 1)
+        )
         write_status(api, "valkey", "sessions", OWNER, status)
         assert said in run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
 
 
 def test_a_bad_image_is_told_once_with_its_remedy(api: Api, fake: FakeApi, tmp_path: Path) -> None:
     text = "failed to resolve reference docker.io/valkey/valkey:9.9.9: not found"
-    why = f"Pods can't start. Pods: sessions-s0-0, sessions-s0-1, sessions-s1-0, sessions-s1-1: ErrImagePull ({text})"
-    status = InstanceStatus("Failed", failure=f"{why}. Do it.", failure_of="up of x", declared=Declared(2, 1, 1))
+    problem = f"sessions-s0-0, sessions-s0-1, sessions-s1-0, sessions-s1-1: ErrImagePull ({text})"
+    details = FailureDetails(pod_problems=(problem,), summary="any text")
+    status = InstanceStatus(
+        "Failed", failure=f"{problem}, so any text", failure_details=details, declared=Declared(2, 1, 1)
+    )
     write_status(api, "valkey", "sessions", OWNER, status)
     for shard in range(2):
         fake.put(f"{SETS}/sessions-s{shard}", workload(shard))
@@ -156,7 +161,9 @@ def test_what_was_wrong_with_pods_stays_a_sentence_of_the_failure(
 ) -> None:
     """It is left out only where the conditions say the same: all of it, and nothing else of the text."""
     failure = "the engine has ended. Pods: sessions-s0-0: CrashLoopBackOff; sessions-s0-1: Terminating. Run it again."
-    status = InstanceStatus("Failed", formed=True, failure=failure, failure_of="up of x", declared=Declared(1, 1, 1))
+    problems = ("sessions-s0-0: CrashLoopBackOff", "sessions-s0-1: Terminating")
+    details = FailureDetails(pod_problems=problems, summary="the engine has ended. Run it again.")
+    status = InstanceStatus("Failed", formed=True, failure=failure, failure_details=details, declared=Declared(1, 1, 1))
     write_status(api, "valkey", "sessions", OWNER, status)
     fake.put(f"{SETS}/sessions-s0", workload(0))
     crashes = {} if now == "well" else {"containerStatuses": waiting("CrashLoopBackOff")}
@@ -219,9 +226,13 @@ def test_a_server_that_is_not_running_is_told_with_where_to_see_why(
 
 def test_what_ends_an_up_is_told_as_that() -> None:
     gone = Blocked("shard 1: s1-0 is gone", "Bring it back.")
-    assert lines_of(gone) == ("come to a stop: shard 1: s1-0 is gone. Bring it back.",)
-    waits = Round[Wait]((), (Wait(Member(0, 0), "wait for it"),), gone)
-    assert [line[:15] for line in lines_of(waits)] == [waits.describe()[0][:15], "come to a stop:"]
+    stop = PlanLine("come to a stop: shard 1: s1-0 is gone. Bring it back.", blocked=gone)
+    assert lines_of(gone) == (stop,)
+    wait = Wait(Member(0, 0), "any text", WaitReason.POD_MISSING)
+    assert lines_of(Round[Wait]((), (wait,), gone)) == (
+        PlanLine(wait.describe(), wait_reason=WaitReason.POD_MISSING),
+        stop,
+    )
     assert lines_of(Done()) == ()
 
 
@@ -251,7 +262,7 @@ def test_causes_come_before_what_they_bring_about_and_nothing_is_said_twice() ->
         *unknown,
         Condition("PodsStarted", Status.FALSE, "NodeNotReady", "node2 is lost"),
     )
-    seen = Overview("valkey", "sessions", "Degraded", conditions, todo=("s0-1: wait until it answers",))
+    seen = Overview("valkey", "sessions", "Degraded", conditions, todo=(PlanLine("s0-1: wait until it answers"),))
     lines = [
         "PodsStarted is False (NodeNotReady): node2 is lost",
         "MembersPresent is False (NoAnswer): s0-1: no answer",
@@ -365,11 +376,11 @@ def test_who_may_read_no_secrets_sees_what_is_wrong_with_the_pods(api: Api, fake
 
 
 def test_what_takes_a_person_is_told_though_somebody_works_on_it() -> None:
-    todo = ("s0-1: wait until it answers", "come to a stop: its data is gone. Set `allowDataLoss: true`.")
+    todo = (PlanLine("come to a stop"), PlanLine("any text", blocked=Blocked("its data is gone", "")))
     lines = [text for text, _ in _remarks(Overview("valkey", "sessions", "Degraded", todo=todo, busy="ann"))]
     assert lines == [
         "being worked on by ann",
-        "that will come to a stop: its data is gone. Set `allowDataLoss: true`.",
+        "that will any text",
     ]
 
 

@@ -8,6 +8,7 @@ from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane import Member, Phase
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import Blocked, DeadlineExceeded, ValkeyctlError
+from valkeyctl.dataplane.steps import WaitReason
 from valkeyctl.kube.access import connect
 from valkeyctl.kube.events import Recorder
 from valkeyctl.kube.pods import PodFacts
@@ -33,7 +34,7 @@ def test_one_that_ran_out_of_time_is_told_to_go_on_and_what_gives_it_more(accoun
 
 
 def test_a_replica_that_never_gets_in_sync_is_told_to_need_more_room(account: Account) -> None:
-    late = DeadlineExceeded("the declared state wasn't reached in time. s0-1: wait until it is in sync with s0-0")
+    late = DeadlineExceeded("any text", wait_reasons=frozenset({WaitReason.REPLICA_SYNC}))
     told = account.end_badly(late, Phase.DEGRADED, []).remedy
     assert "`client-output-buffer-limit`" in told
     assert told.endswith(MORE_TIME)

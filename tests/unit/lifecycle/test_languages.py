@@ -7,7 +7,7 @@ import pytest
 from tests.certificates import Authority
 from valkeyctl.dataplane.tls import Certificates
 from valkeyctl.lifecycle.changes import ChangeRefused
-from valkeyctl.lifecycle.languages import refuse_change, refuse_strangers
+from valkeyctl.lifecycle.languages import PodGroup, refuse_change, refuse_strangers
 
 
 @pytest.mark.parametrize(
@@ -16,13 +16,13 @@ from valkeyctl.lifecycle.languages import refuse_change, refuse_strangers
 )
 def test_servers_that_run_do_not_change_over(former: set[str], secret: str, told: str) -> None:
     with pytest.raises(ChangeRefused, match=told) as raised:
-        refuse_change(former, secret, "the servers")
+        refuse_change(former, secret, PodGroup.SERVERS)
     assert "`paused: true` first" in str(raised.value)
 
 
 @pytest.mark.parametrize(("former", "secret"), [(set(), "a"), (set(), ""), ({""}, ""), ({"a"}, "a"), ({"a"}, "b")])
 def test_where_nobody_runs_or_all_do_as_declared_nothing_is_refused(former: set[str], secret: str) -> None:
-    refuse_change(former, secret, "the servers")
+    refuse_change(former, secret, PodGroup.SERVERS)
 
 
 def test_another_authority_comes_beside_the_former_one_first(tmp_path: Path) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from valkeyctl.dataplane.rounds import Blocked, Done, Round
+from valkeyctl.dataplane.rounds import Blocked, Done, PlanLine, Round
 from valkeyctl.lifecycle.sight import Partial, Sight, what_is_at_stake
 
 GONE, OTHER = Blocked("slots 0-5460 have no owner", "Set `allowDataLoss: true`."), Blocked("a stranger", "")
@@ -26,7 +26,11 @@ def test_at_stake_is_what_only_consent_gets_past(
 
 
 def test_a_preview_tells_the_loss_once() -> None:
-    seen = Sight(right=False, todo=(f"come to a stop: {GONE.reason}", "s0-1: replicate s0-0"), at_stake=GONE)
-    assert seen.steps == ("s0-1: replicate s0-0",)
+    seen = Sight(
+        right=False,
+        todo=(PlanLine("any text", blocked=GONE), PlanLine(GONE.reason), PlanLine("other", blocked=OTHER)),
+        at_stake=GONE,
+    )
+    assert seen.steps == (GONE.reason, "other")
     assert GONE.reason in seen.loss(consent=True)
     assert GONE.remedy in seen.loss(consent=False)

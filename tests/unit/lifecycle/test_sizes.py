@@ -9,6 +9,7 @@ from tests.unit.kube.pods_made import SETS, workload
 from valkeyctl.dataplane import Absent, Member, Spec, Steps, View, planned_layout
 from valkeyctl.dataplane.knowledge import Knowledge
 from valkeyctl.dataplane.plan import plan
+from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.kube.access import connect
 from valkeyctl.kube.directory import Directory
 from valkeyctl.lifecycle.sizes import make_room, put_back_sizes, shards_that_left
@@ -20,7 +21,9 @@ def test_only_what_asks_for_fewer_is_written(fake: FakeApi) -> None:
     for shard, replicas in enumerate((2, 0, 1, 1)):  # the last of them is leaving
         fake.put(f"{SETS}/sessions-s{shard}", workload(shard, replicas=replicas))
     directory = Directory(connect(fake.kubeconfig, None), "valkey", "sessions")
-    assert put_back_sizes(directory, MEMBERS) == [
+    restored = put_back_sizes(directory, MEMBERS)
+    assert [step.shards for step in restored] == [{1}, {2}]
+    assert [step.message for step in restored] == [
         "sessions-s1: asks for 2 Pods again, as declared; it asked for 0",
         "sessions-s2: asks for 2 Pods again, as declared; it asked for 1",
     ]
@@ -37,7 +40,7 @@ def test_a_shard_makes_room_once_it_has_left(fake: FakeApi) -> None:
     world = World(Spec("t", 3, 1, planned_layout(3)))
     finish(world)
     world.become(Spec("t", 2, 1, planned_layout(2, planned_layout(3)), formed=True))
-    told: list[str] = []
+    told: list[CompletedStep] = []
     while not told:
         what = plan(world.spec, world.view())
         assert isinstance(what, Steps)
@@ -45,7 +48,7 @@ def test_a_shard_makes_room_once_it_has_left(fake: FakeApi) -> None:
         world.settle()
         told = make_room(directory, Knowledge(world.spec, world.view()))
     assert not any(world.at(member).slots or world.at(member).known for member in world.spec.leaving)
-    assert [line.partition(":")[0] for line in told] == ["sessions-s2"]
+    assert [step.shards for step in told] == [{2}]
     assert [fake.objects[f"{SETS}/sessions-s{shard}"]["spec"]["replicas"] for shard in range(3)] == [2, 2, 0]
     assert make_room(directory, Knowledge(world.spec, world.view())) == []
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from components import problems
 from components.architectures import INSTANCES, keys_of
 from components.not_yet import NOT_YET
 from settings import load, parse
@@ -141,6 +142,12 @@ def test_no_instance(instances: Any) -> None:
         "valkey:instances: no instance is declared; try `pulumi config set --path valkey:instances.sessions.shards 3`, "
         "or `pulumi destroy` to delete all"
     )
+
+
+def test_the_hint_for_no_instance_does_not_depend_on_the_default_wording(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(problems._REASONS, "missing", "any text")
+    (line,) = told(None)
+    assert "pulumi config set" in line
 
 
 def test_a_password_in_a_line_of_an_acl_file_is_not_shown() -> None:

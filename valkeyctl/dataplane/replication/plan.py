@@ -14,6 +14,7 @@ from valkeyctl.dataplane.replication.plan_primary import decide_primary
 from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.replication.view import ReplicationView
 from valkeyctl.dataplane.rounds import IS_REPLACED, Gathered, Plan
+from valkeyctl.dataplane.steps import WaitReason
 from valkeyctl.dataplane.view import Absent
 
 
@@ -50,7 +51,7 @@ def _await_members(k: Knowledge, but: Collection[Member], found: Gathered[Action
         if member in but or member in k.spec.leaving:
             continue
         if isinstance(outcome, Absent):
-            found.wait(member, "it has a running Pod")
+            found.wait(member, "it has a running Pod", WaitReason.POD_MISSING)
         elif outcome.why in NEEDS_A_PERSON:
             found.refuse(outcome.detail, "", member)
         else:

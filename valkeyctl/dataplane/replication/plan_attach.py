@@ -7,10 +7,8 @@ from valkeyctl.dataplane.replication.plan_primary import Choice
 from valkeyctl.dataplane.replication.steps import Action, Announce, Demote, Promote, Replicate
 from valkeyctl.dataplane.replication.view import ServerView
 from valkeyctl.dataplane.rounds import Gathered
+from valkeyctl.dataplane.steps import WaitReason
 from valkeyctl.dataplane.view import Role
-
-UNDECIDED = "it is decided who the primary is"
-"""What an heir waits for where somebody else decides."""
 
 
 def announce_names(k: Knowledge, found: Gathered[Action]) -> None:
@@ -34,7 +32,7 @@ def make_a_primary(k: Knowledge, choice: Choice, found: Gathered[Action]) -> Non
     if heir is None or choice.problem is not None:
         return
     if k.spec.decided_elsewhere and k.spec.formed:
-        found.wait(heir.member, UNDECIDED)
+        found.wait(heir.member, "it is decided who the primary is", WaitReason.PRIMARY_UNDECIDED)
         return
     others = [node for node in choice.outdone if node is not heir]
     for node in others:
@@ -65,7 +63,7 @@ def attach_replicas(k: Knowledge, primary: ServerView, found: Gathered[Action]) 
             if node.member in k.spec.members:
                 found.do(Replicate(node.member, primary.member, name_of(primary)))
         elif node.member in k.spec.members and not k.in_sync(node, primary):
-            found.wait(node.member, f"it is in sync with {primary.member}")
+            found.wait(node.member, f"it is in sync with {primary.member}", WaitReason.REPLICA_SYNC)
 
 
 def _would_lose_keys(k: Knowledge, node: ServerView, primary: ServerView) -> bool:

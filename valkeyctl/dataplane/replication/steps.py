@@ -70,6 +70,11 @@ class Demote(AtMember):
     settles_in_s: ClassVar[float] = 1.0
     sure_in_s: ClassVar[float] = 1.0
 
+    @property
+    def discards_writes(self) -> bool:
+        """Whether this server accepted writes after it diverged from the primary that stays."""
+        return bool(self.own_bytes)
+
     def describe(self) -> str:
         """One line for a person."""
         told = f"{self.member}: stop being a second primary, and replicate {self.primary}"

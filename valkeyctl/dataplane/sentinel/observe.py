@@ -9,13 +9,12 @@ from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.dial import Dialer
 from valkeyctl.dataplane.links import Links
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.dataplane.observe import MAX_PARALLEL, TIMEOUT_S, outcome_of
+from valkeyctl.dataplane.observe import MAX_PARALLEL, TIMEOUT_S, outcome_of, still_loading
 from valkeyctl.dataplane.sentinel import wire
 from valkeyctl.dataplane.sentinel.model import SentinelSpec
 from valkeyctl.dataplane.sentinel.view import SentinelOutcome, SentinelsView, ServerOutcome
 from valkeyctl.dataplane.session import Reply, Session
 from valkeyctl.dataplane.translate import where
-from valkeyctl.dataplane.view import Unreachable, Why
 
 Seen = TypeVar("Seen")
 
@@ -75,8 +74,7 @@ def servers_over(
         replies = _without_errors(session.ask(wire.SERVER_QUESTIONS))
         seen = _understood(session, lambda: wire.server_view(session.endpoint, replies))
         if seen is None:
-            detail = f"{where(session.endpoint)}: the server still reads its dataset"
-            return Unreachable(session.endpoint, Why.LOADING, detail)
+            return still_loading(session.endpoint)
         return seen
 
     told = links.each(asked, talk)

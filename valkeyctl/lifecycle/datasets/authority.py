@@ -19,7 +19,6 @@ from valkeyctl.dataplane.observe import MAX_PARALLEL, TIMEOUT_S
 from valkeyctl.dataplane.replication.knowledge import Knowledge
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.plan import plan
-from valkeyctl.dataplane.replication.plan_attach import UNDECIDED
 from valkeyctl.dataplane.replication.steps import Action, Promote
 from valkeyctl.dataplane.replication.view import Handover, ReplicationView
 from valkeyctl.dataplane.rounds import Done, Plan, Round
@@ -32,7 +31,7 @@ from valkeyctl.dataplane.sentinel.steps import Action as SentinelAction
 from valkeyctl.dataplane.sentinel.steps import StandDown
 from valkeyctl.dataplane.sentinel.view import SentinelOutcome, SentinelsView, SentinelView
 from valkeyctl.dataplane.sentinel.word import Word, word_of
-from valkeyctl.dataplane.steps import Wait
+from valkeyctl.dataplane.steps import CompletedStep, Wait, WaitReason
 from valkeyctl.kube.access import Api
 from valkeyctl.kube.dataset_look import by_holder, by_word
 from valkeyctl.kube.directory import Directory
@@ -90,7 +89,7 @@ class Means:
     converge: Converge
     may_go_on: Callable[[], None]
     progress: Callable[[Progress], None]
-    did: Callable[[str], None]
+    did: Callable[[CompletedStep], None]
     moved: Callable[[Member], None]
     deadline: float
 
@@ -239,19 +238,19 @@ class ByLease:
                 )
             time.sleep(_LOOK_S)
             self._ask()
-        means.did(f"{now}: hand the primary's role over to {to}")
+        means.did(CompletedStep(f"{now}: hand the primary's role over to {to}"))
         means.moved(to)
 
     def _end_waiting(self, what: Round[Action]) -> Round[Action]:
         """Where the agents could have made somebody the primary, and haven't: tell what for, or give that up."""
-        undecided = [wait.member for wait in what.waits if wait.what == UNDECIDED]
+        undecided = [wait.member for wait in what.waits if wait.reason is WaitReason.PRIMARY_UNDECIDED]
         now = time.monotonic()
         self._unled_since = (self._unled_since or now) if undecided else None
         holder = self._holder
         if self._unled_since is None or holder is None or now - self._unled_since < UNLED_TERMS * self._term_s:
             return what
         ignoring = [one for one in undecided if self._ignores_leases(one)]
-        is_away = any(one.member == holder and one.what != UNDECIDED for one in what.waits)
+        is_away = any(one.member == holder and one.reason is not WaitReason.PRIMARY_UNDECIDED for one in what.waits)
         # A disk that may come back is given up by a person alone.
         awaits_disk = self._persistent and is_away
         # For a member that leaves no plan waits: so it isn't known whether it answers.
@@ -269,7 +268,7 @@ class ByLease:
             f"{holder} comes back, which may have writes that nobody else has (`allowDataLoss: true` gives those up), "
             "or an agent takes over: each logs what it waits for"
         )
-        waits = (Wait(one.member, why) if one.what == UNDECIDED else one for one in what.waits)
+        waits = (Wait(one.member, why) if one.reason is WaitReason.PRIMARY_UNDECIDED else one for one in what.waits)
         return replace(what, waits=tuple(waits))
 
     def _free(self, ignoring: Sequence[Member] = (), *, is_back: bool = False) -> None:
@@ -339,7 +338,7 @@ class BySentinels:
 
     def admit(self, what: Plan[Action]) -> Plan[Action]:
         """See Authority. Where the servers wait for the Sentinels' word, it is seen to that somebody can give it."""
-        if not isinstance(what, Round) or all(wait.what != UNDECIDED for wait in what.waits):
+        if not isinstance(what, Round) or all(wait.reason is not WaitReason.PRIMARY_UNDECIDED for wait in what.waits):
             return what
         stuck = [Wait(step.member, f"it has forgotten {step.name}, as it can't fail over") for step in self._relieve()]
         return replace(what, waits=(*stuck, *what.waits))

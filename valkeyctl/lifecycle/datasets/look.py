@@ -9,6 +9,7 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.replication.knowledge import Knowledge
 from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.plan_primary import decide_primary
+from valkeyctl.dataplane.rounds import PlanLine
 from valkeyctl.kube.access import Api
 from valkeyctl.kube.dataset_look import DatasetLook, look_at
 from valkeyctl.kube.dataset_overview import lines_of
@@ -62,7 +63,7 @@ def look(
     misled = any(one.type == "EndpointsRight" and one.reason == "NotAsSeen" for one in seen.report.conditions)
     return Sight(
         right=not (todo or rolling or misled) and not any(pod.outdated for pod in pods.values()),
-        todo=(*todo, *(("lead the Services to the right members",) if misled else ())),
+        todo=(*todo, *((PlanLine("lead the Services to the right members"),) if misled else ())),
         told_to_agents=told,
         rolling=rolling,
         at_stake=what_is_at_stake(lambda consent: plan(replace(seen.spec, accept_data_loss=consent), seen.view)),

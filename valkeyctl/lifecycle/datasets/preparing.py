@@ -12,7 +12,6 @@ from dataclasses import dataclass, replace
 from valkeyctl.dataplane import Endpoint, Member, Progress
 from valkeyctl.dataplane.errors import Blocked, DeadlineExceeded, Interrupted, ValkeyctlError
 from valkeyctl.dataplane.holding import hold_writes, release_writes
-from valkeyctl.dataplane.loop import READY
 from valkeyctl.dataplane.replication.converge import converge
 from valkeyctl.dataplane.replication.knowledge import Knowledge
 from valkeyctl.dataplane.replication.model import ReplicationSpec
@@ -74,7 +73,7 @@ class _Doing:
             self.converge,
             self.may_go_on,
             self.progress,
-            self.engine.info,
+            lambda step: self.engine.info(step.message),
             self.moved,
             time.monotonic() + within_s,
         )
@@ -94,9 +93,9 @@ class _Doing:
         )
 
     def progress(self, now: Progress) -> None:
-        for line in now.new:
-            self.engine.info(line)
-        if now.text != READY:  # It isn't about what is declared.
+        for step in now.new:
+            self.engine.info(step.message)
+        if not now.ready:  # It isn't about what is declared.
             self.tell(f"{self.prefix}{now.text}")
 
     def moved(self, to: Member) -> None:
@@ -145,7 +144,7 @@ def retreat(place: Place, declared: Retreating, engine: Engine, tell: Callable[[
         try:
             view = doing.converge(lambda spec, view: plan_retreat(spec, view, keep=keep), WITHIN_S)
         except DeadlineExceeded as error:
-            raise _not_now(place, declared, error.what.partition(". ")[2] or error.what) from error
+            raise _not_now(place, declared, error.pending) from error
         k = Knowledge(authority.informed(found.spec), view)
         primary = decide_primary(k).primary
         if primary is not None and primary.member.ordinal >= keep:
@@ -250,8 +249,8 @@ def pause(place: Place, declared: Pausing, engine: Engine, tell: Callable[[str],
     if found is None or not holds_data(found.api, place):
         return
     # A Pod that its StatefulSet doesn't select would run on, and take writes.
-    for line in put_back_labels(found.api, pod_facts(found.directory, found.spec.members)):
-        engine.info(line)
+    for step in put_back_labels(found.api, pod_facts(found.directory, found.spec.members)):
+        engine.info(step.message)
     with ExitStack() as stack:
         authority = found.authority(stack)
         before = "before all Pods stop: "
@@ -286,7 +285,7 @@ def _await_whole(doing: _Doing) -> frozenset[Member]:
         seen = found.look()
         if serving_primary(seen.spec, seen.view) is None:
             _refuse_silent(found)
-        doing.engine.warn(f"it is paused as it is: {error.what.partition('. ')[2] or error.what}")
+        doing.engine.warn(f"it is paused as it is: {error.pending}")
         return in_sync(seen.spec, seen.view)
     return every
 

@@ -12,7 +12,7 @@ from valkeyctl.dataplane.replication.plan_primary import decide_primary
 from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.replication.view import ReplicationView, ServerView
 from valkeyctl.dataplane.rounds import Done, Plan, Round
-from valkeyctl.dataplane.steps import Wait
+from valkeyctl.dataplane.steps import Wait, WaitReason
 from valkeyctl.lifecycle.datasets.rolling import heir_of
 
 
@@ -61,7 +61,9 @@ def plan_retreat(spec: ReplicationSpec, view: ReplicationView, *, keep: int) -> 
     healing = plan(spec, view)
     return Round(
         healing.actions if isinstance(healing, Round) else (),
-        tuple(Wait(member, f"it is in sync with {primary.member}, which goes") for member in stay),
+        tuple(
+            Wait(member, f"it is in sync with {primary.member}, which goes", WaitReason.REPLICA_SYNC) for member in stay
+        ),
     )
 
 

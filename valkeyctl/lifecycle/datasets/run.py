@@ -21,6 +21,7 @@ from valkeyctl.dataplane.replication.steps import Action, Promote
 from valkeyctl.dataplane.replication.view import ReplicationView
 from valkeyctl.dataplane.report import DISKS
 from valkeyctl.dataplane.rounds import Plan, Round
+from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.dataplane.versions import numbers_of
 from valkeyctl.dataplane.wording import so_many
 from valkeyctl.kube.dataset_look import DatasetLook, look_at, wanted_endpoints
@@ -111,7 +112,7 @@ def run(
             dismissed = dismiss_former(declaration, before, api, session.credentials)
             free_former_lease(api, declaration, before)
             account.begin(before, declared(declaration), formed=formed, finished=finished)
-            account.keep(dismissed)
+            account.keep([CompletedStep(line) for line in dismissed])
             work.prepare(formed=formed)
             drop_former_fields(api, place.namespace, session.directory.workloads())
             account.keep(put_back_sizes(session.directory, session.spec.members))
@@ -147,7 +148,7 @@ class _Work:
         self.watch = PodWatch(session.directory, lambda line: account.tell(f"{self.pods.progress}{line}"))
         hands = Hands(
             may_go_on=self.may_go_on,
-            did=lambda line: account.keep((line,)),
+            did=lambda step: account.keep((step,)),
             warn=self.engine.warn,
             tell=account.tell,
             replaced=self.watch.patience.forget,
@@ -278,7 +279,7 @@ class _Work:
             what = wanted_endpoints(self.authority.informed(spec), view, endpoints)
             try:
                 for line in write_endpoints(api, place.namespace, place.instance, what):
-                    self.account.keep((f"endpoints of {line}",))
+                    self.account.keep((CompletedStep(f"endpoints of {line}"),))
             except ApiConflict:
                 if attempt == ENDPOINTS_TRIES - 1:
                     raise

@@ -1,0 +1,59 @@
+"""The typed fields of steps and waits, which callers use instead of the message text."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from tests.unit.dataplane import views
+from tests.unit.dataplane.replication import test_plan_rules as group
+from tests.unit.dataplane.views import S00, S01, S10, S11, S21
+from valkeyctl.dataplane import Member, Steps, plan, steps
+from valkeyctl.dataplane.model import Address
+from valkeyctl.dataplane.replication.plan import plan as plan_replication
+from valkeyctl.dataplane.replication.steps import Demote
+from valkeyctl.dataplane.rounds import Round
+from valkeyctl.dataplane.steps import WaitReason
+
+
+def wait_reasons(planned: object) -> dict[Member, WaitReason]:
+    """Return the reason of each member's wait, leaving out `WaitReason.OTHER`."""
+    assert isinstance(planned, Steps | Round)
+    return {wait.member: wait.reason for wait in planned.waits if wait.reason is not WaitReason.OTHER}
+
+
+@pytest.mark.parametrize(
+    ("step", "shards", "discards_writes"),
+    [
+        (steps.Introduce(S00, S21), {0, 2}, False),
+        (steps.Forget(S10, "id", "any text", S21), {1, 2}, False),
+        (steps.TakeOver(S11), {1}, True),
+        (Demote(S01, S00, Address("host", 6379)), {0}, False),
+        (Demote(S01, S00, Address("host", 6379), own_bytes=10), {0}, True),
+    ],
+)
+def test_a_completed_step_does_not_depend_on_its_description(
+    step: steps.AtMember, shards: set[int], monkeypatch: pytest.MonkeyPatch, *, discards_writes: bool
+) -> None:
+    monkeypatch.setattr(type(step), "describe", lambda _: "any text")
+    assert step.completed() == steps.CompletedStep("any text", frozenset(shards), type(step), discards_writes)
+
+
+def test_a_summary_of_many_steps_keeps_their_fields() -> None:
+    (summary,) = steps.summarize_steps(steps.TakeOver(Member(shard, 1)) for shard in range(1, 7))
+    assert (summary.step_type, summary.discards_writes, summary.shards) == (steps.TakeOver, True, set(range(1, 7)))
+
+
+def test_the_cluster_planner_sets_wait_reasons() -> None:
+    view = views.change(views.absent(views.formed().view(), S01), S11, link=views.DOWN)
+    assert wait_reasons(plan(views.SPEC, view)) == {S01: WaitReason.POD_MISSING, S11: WaitReason.REPLICA_SYNC}
+
+
+def test_the_replication_planner_sets_wait_reasons() -> None:
+    world = group.formed()
+    world.remove(group.B)
+    view = world.view()
+    view = replace(view, outcomes={**view.outcomes, group.C: replace(view.nodes[group.C], link=group.DOWN)})
+    expected = {group.B: WaitReason.POD_MISSING, group.C: WaitReason.REPLICA_SYNC}
+    assert wait_reasons(plan_replication(group.SPEC, view)) == expected
