@@ -114,7 +114,7 @@ class Pod:
 
     def configure(self) -> None:
         """Write what the Pod's volumes hold."""
-        for name in ("config", "run", "data"):
+        for name in ("config", "run", "run-kept", "data"):
             (self.folder / name).mkdir(exist_ok=True)
         (self.folder / "password").write_bytes(PASSWORD)
         server = self.folder / "server"

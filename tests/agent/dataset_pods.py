@@ -148,7 +148,8 @@ class DatasetPods(Pods):
         """Start a Pod of this name, at a new address; on the disk of the former one unless that is to be `empty`."""
         folder = self.root / str(member)
         folder.mkdir(exist_ok=True)
-        shutil.rmtree(folder / "run", ignore_errors=True)
+        for name in ("run", "run-kept"):
+            shutil.rmtree(folder / name, ignore_errors=True)
         if empty:
             shutil.rmtree(folder / "data", ignore_errors=True)
         pod = DatasetPod(self.spec, member, self.line, folder, new_address(), self.settings, scene=self)

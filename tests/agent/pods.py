@@ -56,7 +56,7 @@ class Pod:
     _kubelet: threading.Thread | None = None
 
     def __post_init__(self) -> None:
-        for name in ("config", "run", "data"):
+        for name in ("config", "run", "run-kept", "data"):
             (self.folder / name).mkdir(exist_ok=True)
         (self.folder / "password").write_bytes(PASSWORD)
         self.configure(self.settings)
@@ -282,7 +282,7 @@ class Pods:
         """End a Pod at once, and start another one in its place, with an empty disk and at a new address."""
         former = self.pods[member]
         former.stop()
-        for name in ("run", "data"):
+        for name in ("run", "run-kept", "data"):
             shutil.rmtree(former.folder / name)
         self.pods[member] = Pod(self.spec, member, self.line, former.folder, new_address(), self.settings)
         self.pods[member].start()

@@ -63,7 +63,7 @@ class Place:
 
     def __post_init__(self) -> None:
         self.addresses[self.member] = new_address()
-        for name in ("config", "run", "data"):
+        for name in ("config", "run", "run-kept", "data"):
             (self.folder / name).mkdir(parents=True)
 
     @property

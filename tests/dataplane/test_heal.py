@@ -9,7 +9,7 @@ import pytest
 
 from tests.core import core_on
 from tests.dataplane import scenes
-from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
+from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from valkeyctl.dataplane import Member, Phase, Spec, View, errors
 from valkeyctl.dataplane.report import report
 
@@ -335,20 +335,3 @@ def test_finishes_a_half_moved_slot_and_brings_it_home(line: str) -> None:
         scenes.assert_ready(fleet, view)
         assert scenes.layout_of(view) == dict(enumerate(SPEC.layout))
         assert fleet.ask(Member(0, 0), "GET", key) == "stays"
-
-
-def test_members_move_to_another_port_for_the_bus_one_by_one(line: str) -> None:
-    """As the Pods of a cluster that was made before each had a port of its own are replaced: the roll could begin, and
-    its second Pod go, only if the members know each other meanwhile.
-    """
-    with Fleet(scenes.spec_of(3, 1), line, {"cluster-port": str(PORT + 10000)}) as fleet:
-        fleet.start()
-        scenes.assert_ready(fleet, scenes.run(fleet))
-        for member in (Member(1, 1), Member(2, 1)):
-            fleet.servers[member].options = {}
-            fleet.restart(member)
-            scenes.assert_ready(fleet, scenes.run(fleet))
-        # A Pod without a volume comes back as a stranger, and has to meet servers at both ports.
-        fleet.options = {}
-        fleet.replace(Member(0, 1))
-        scenes.assert_ready(fleet, scenes.run(fleet))

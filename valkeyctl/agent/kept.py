@@ -69,11 +69,8 @@ class Kept:
 
     @property
     def _settings(self) -> Path:
-        """The folder of the settings: the one beside `run` that a restart of the node leaves as it is, or `run` itself
-        in a Pod that was made without it.
-        """
-        lasting = self.run.with_name(f"{self.run.name}-kept")
-        return lasting if lasting.is_dir() else self.run
+        """The directory of the settings: a volume next to `run` that survives a restart of the Kubernetes node."""
+        return self.run.with_name(f"{self.run.name}-kept")
 
     @property
     def base(self) -> str:

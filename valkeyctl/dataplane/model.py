@@ -33,8 +33,7 @@ class Endpoint:
     """Where a member is now, as Kubernetes says.
 
     `pod` names the Pod, `host` is the DNS name that its server announces, `address` the Pod's IP at this moment, `port`
-    and `bus_port` the ports for clients and for the cluster bus. Kubernetes doesn't know the latter: a server that
-    answers tells it (`NodeView.endpoint`), and nobody else connects there, so that it makes no other endpoint.
+    and `bus_port` the ports for clients and for the cluster bus.
     `leaving`: the Pod is to go, and its server serves on until a replica has its data.
     """
 
@@ -43,7 +42,7 @@ class Endpoint:
     host: str
     address: str
     port: int = CLIENT_PORT
-    bus_port: int = field(default=BUS_PORT, compare=False)
+    bus_port: int = BUS_PORT
     leaving: bool = False
 
     @property

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, cast
 
@@ -71,8 +71,7 @@ def node_view(endpoint: Endpoint, replies: Sequence[bytes], node_timeout: object
     databases = {name: text for name, text in info.items() if _DATABASE.fullmatch(name)}
     keys = _all_keys(info)
     return NodeView(
-        # A server that was started by an earlier version of ours may have its bus elsewhere.
-        endpoint=replace(endpoint, bus_port=me.bus_port or endpoint.bus_port),
+        endpoint=endpoint,
         node_id=me.node_id,
         role=me.role,
         primary_id=me.primary_id,

@@ -240,7 +240,6 @@ class Prepare(dynamic.Resource, module="valkey", name="Prepare"):
             "credentials": dict(credentials) if credentials is not None else None,
             "tls": dict(tls) if tls is not None else None,
             "paused": paused,
-            # None where it isn't declared: a cluster that was made before there was such a thing has no update to do.
             "architecture": architecture,
             "sentinels": dict(sentinels) if sentinels is not None else None,
             "provider_id": provider_id,

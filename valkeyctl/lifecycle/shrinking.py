@@ -42,7 +42,7 @@ def refuse_too_few(place: Place, declared: Shrinking, engine: Engine, *, patienc
     api = api_of(place, patience_s=patience_s)
     leaving = Directory(api, place.namespace, place.instance, declared.port).beyond(declared.shards)
     status = read_status(api, place.namespace, place.instance) if leaving else None
-    # Where nobody noted how many there were, as by a former release, `Topology` knows better what is taken back.
+    # The count is 0 if no `up` has finished since the status was created; `Topology` then checks the capacity.
     if status is None or not status.formed or status.shards in (0, declared.shards):
         return
     found = present(place, port=declared.port, credentials=declared.credentials, patience_s=patience_s)

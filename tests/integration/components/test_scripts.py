@@ -40,7 +40,7 @@ class Pod:
 
     def __init__(self, folder: Path, line: str, password: bytes) -> None:
         self.folder, self.line = folder, line
-        for name in ("config", "run", "data"):
+        for name in ("config", "run", "run-kept", "data"):
             (folder / name).mkdir()
         self.port = _free_port()
         files = config_data(ClusterArgs(version=line, replicas=0))
@@ -300,7 +300,7 @@ def test_a_loading_server_is_live_and_not_ready(pod: Pod) -> None:
     client.save()
     pod.stop()
     # Loading is slowed down, and interrupted for clients often, so that it can be watched.
-    config = pod.folder / "run" / "live.conf"
+    config = pod.folder / "run-kept" / "live.conf"
     slow = "key-load-delay 3000\nloading-process-events-interval-bytes 1024\n"
     config.write_text(f"{config.read_text()}{slow}")
     pod.start()

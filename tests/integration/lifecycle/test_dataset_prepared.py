@@ -181,7 +181,7 @@ def test_no_password_is_generated_for_servers_that_have_one(stage: Stage, fake: 
     fake.remove(f"{NAMESPACE}/secrets/sessions-auth")
     (failure,) = PrepareProvider().check({}, declared(stage)).failures
     assert "create secret generic sessions-auth" in failure.reason
-    # A former version did it, and wrote into the status that it is theirs: there is a way back.
+    # Declaring the Secret that the Pods mount is accepted even if the generated Secret exists.
     put_password(fake, "sessions-auth", "hunter2")
     assert PrepareProvider().check({}, declared(stage, credentials=MINE)).failures == []
 

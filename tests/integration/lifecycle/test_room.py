@@ -72,7 +72,7 @@ def test_fewer_shards_are_refused_before_anything_is_written(stage: Stage) -> No
     # Back to as many as there were before an `up` that didn't get there, they may always go.
     stage.fake.objects[STATUS]["data"]["shards"] = "1"
     PrepareProvider().update("id", olds, {**olds, "shards": 1.0})
-    # Former releases didn't note how many there were.
+    # A recreated status does not record the previous shard count.
     del stage.fake.objects[STATUS]["data"]["shards"]
     PrepareProvider().update("id", olds, {**olds, "shards": 1.0})
 

@@ -21,7 +21,7 @@ SLOTS = SlotSet.span(0, 16383)
 
 def place(folder: Path, member: Member = ONE) -> Environment:
     """The environment of a member whose mounts are folders; its Secret and settings are there."""
-    for name in ("config", "data", "run"):
+    for name in ("config", "data", "run", "run-kept"):
         (folder / name).mkdir(exist_ok=True)
     (folder / "config" / "valkey.conf").write_text("appendonly no\n")
     (folder / "config" / "live.conf").write_text('maxmemory "1gb"\n')

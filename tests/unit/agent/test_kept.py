@@ -26,15 +26,15 @@ def token(tmp_path: Path) -> Path:
     return file
 
 
-@pytest.mark.parametrize("name", ["base.conf", "live.conf", "password", "password.primary"])
+@pytest.mark.parametrize("name", ["run-kept/base.conf", "run-kept/live.conf", "run/password", "run/password.primary"])
 def test_a_link_in_the_place_of_a_kept_file_is_not_followed(tmp_path: Path, token: Path, name: str) -> None:
     environment = place(tmp_path)
     render.write(environment)
-    (environment.run / name).unlink()
-    (environment.run / name).symlink_to(token)
+    (tmp_path / name).unlink()
+    (tmp_path / name).symlink_to(token)
     with pytest.raises(render.NotRendered):
         render.write(environment)
-    told = texts_in(environment.run)
+    told = texts_in(environment.run) + texts_in(tmp_path / "run-kept")
     assert TOKEN not in told
     assert "".join(f"\\x{byte:02x}" for byte in TOKEN.encode()) not in told
 
@@ -51,7 +51,6 @@ def test_after_a_restart_of_its_node_a_pod_has_its_own_settings_and_not_those_of
     tmp_path: Path,
 ) -> None:
     environment = place(tmp_path)
-    (tmp_path / "run-kept").mkdir()
     render.write(environment)
     for file in environment.run.iterdir():  # it is in memory
         file.unlink()

@@ -251,17 +251,17 @@ def test_topology_is_told_which_settings_are_live_and_which_restart_servers() ->
 @pytest.mark.parametrize(
     ("roles", "ordinals", "spread", "zero"),
     [
-        ({}, None, None, None),
-        ({"primaries": {"2": 1}, "preferOrdinalZero": True}, {"0": 0, "1": 0, "2": 1}, None, None),
-        ({"primaries": {"2": 1}, "spreadPrimaries": True}, {"2": 1}, True, None),
+        ({}, None, False, False),
+        ({"primaries": {"2": 1}, "preferOrdinalZero": True}, {"0": 0, "1": 0, "2": 1}, False, False),
+        ({"primaries": {"2": 1}, "spreadPrimaries": True}, {"2": 1}, True, False),
         ({"spreadPrimaries": True, "preferOrdinalZero": True}, None, True, True),
     ],
 )
 def test_topology_is_told_where_roles_are_to_be(
     roles: dict[str, Any],
     ordinals: dict[str, int] | None,
-    spread: bool | None,  # noqa: FBT001
-    zero: bool | None,  # noqa: FBT001
+    spread: bool,  # noqa: FBT001
+    zero: bool,  # noqa: FBT001
 ) -> None:
     inputs = program(ClusterArgs.model_validate(roles))["Topology sessions"].inputs
     told = [inputs.get(key) for key in ("primary_ordinals", "spread_primaries", "prefer_ordinal_zero")]

@@ -62,13 +62,6 @@ def test_reads_a_primary_and_whom_it_knows() -> None:
     assert met.handshake
 
 
-def test_the_bus_is_where_the_server_says() -> None:
-    """Kubernetes doesn't know, and it depends on who started the server."""
-    view = seen(f"{A} 10.0.0.1:6379@23456 myself,master - 0 0 3 connected\n")
-    assert view.endpoint.bus_port == 23456
-    assert view.endpoint == endpoint(S00, "10.0.0.1"), "the connection to it is kept"
-
-
 def test_reads_a_replica_and_its_link() -> None:
     nodes = (
         f"{B} 10.0.0.2:6379@16379 myself,slave {A} 0 0 3 connected\n"

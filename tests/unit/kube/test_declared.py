@@ -44,14 +44,6 @@ def test_agents_heal_neither_where_that_is_switched_off_nor_what_is_paused() -> 
     assert not DeclaredState(OWNER, SPEC, paused=True).may_heal
 
 
-def test_what_a_former_version_declared_is_not_paused(api: Api, fake: FakeApi) -> None:
-    write_declared(api, "valkey", "sessions", STATES[0])
-    told = json.loads(fake.objects[PATH]["data"][KEY])
-    del told["paused"]
-    fake.objects[PATH]["data"][KEY] = json.dumps(told)
-    assert read_declared(api, "valkey", "sessions") == STATES[0]
-
-
 def test_consent_to_a_loss_of_data_is_for_one_run_and_reaches_no_agent(api: Api) -> None:
     write_declared(api, "valkey", "sessions", DeclaredState(OWNER, replace(SPEC, accept_data_loss=True)))
     assert read_declared(api, "valkey", "sessions") == DeclaredState(OWNER, SPEC)

@@ -1,7 +1,7 @@
 """Introduces the user that replicas sign in as (ADR 134) to a primary that doesn't know it.
 
-That is one which was started by an earlier version of the program, or whose users somebody has changed. Its replicas
-would be refused for ever, and no roll go on, which replaces the primary last.
+This repairs an `ACL DELUSER` on the primary. Otherwise its replicas could never authenticate again, and a rolling
+update, which replaces the primary last, could not proceed.
 """
 
 from __future__ import annotations

@@ -55,15 +55,14 @@ class Word:
 
     `writable_s` is for how long its server may take writes from now on, 0 where it may not. `in_touch` says that it
     has heard of the API server lately, so that it could take the Lease. `disk_works` says that its server, as far as
-    that knows, doesn't refuse writes because of its disk; arbiters of earlier versions don't tell, and count as if it
-    did.
+    that knows, doesn't refuse writes because of its disk.
 
     `logged_at` is when the log was last written to that its server loaded, in seconds of the epoch by the clock of the
-    member's machine; 0 where it loaded none, or its data is of this life, and from arbiters of earlier versions.
+    member's machine; 0 where it loaded none, or its data is of this life.
     `full_log` says that this log has all that its server ever acknowledged.
 
     `stream` and `due` are how far replicas must have come that kept up with its server when that led last
-    (`agent.written`); "" and 0 where that isn't known, and from arbiters of earlier versions.
+    (`agent.written`); "" and 0 where that isn't known.
 
     A question with `asks` asks for a promise not to take over for so many seconds; `promises_s` answers that, with 0
     for a refusal. `holder` is whom the teller knows to hold the Lease.
@@ -143,7 +142,7 @@ def decode(text: bytes) -> Word:
             info=None if info is None else {str(name): str(value) for name, value in info.items()},
             writable_s=float(known.get("writable_s", 0.0)),
             in_touch=known.get("in_touch") is True,
-            disk_works=known.get("disk_works") is not False,
+            disk_works=known.get("disk_works") is True,
             logged_at=float(known.get("logged_at", 0.0)),
             full_log=known.get("full_log") is True,
             stream=str(known.get("stream", "")),

@@ -71,10 +71,8 @@ def names(told: object) -> Mapping[str, tuple[bool, int]]:
 
 
 def may_be_refused(index: int, told: str) -> bool:
-    """Whether the refusal of the question of that index is an answer: a name that it doesn't know, or no quorum; or
-    that of a set made before there was a right to the last question.
-    """
-    return index >= 2 and (_UNKNOWN_NAME in told or (index == 5 and _NO_QUORUM in told) or index == 6)
+    """Whether the refusal of the question of that index is an answer: a name that it doesn't know, or no quorum."""
+    return 2 <= index <= 5 and (_UNKNOWN_NAME in told or (index == 5 and _NO_QUORUM in told))
 
 
 def sentinel_view(endpoint: Endpoint, replies: Sequence[object], refusals: Mapping[int, str]) -> SentinelView:
@@ -88,7 +86,7 @@ def sentinel_view(endpoint: Endpoint, replies: Sequence[object], refusals: Mappi
         sentinel_id=own_id,
         version=info.get("valkey_version") or info["redis_version"],
         in_tilt=info.get("sentinel_tilt", "0") != "0",
-        asks_every_ms=None if 6 in refusals else int(_pairs(replies[6])["INFO-PERIOD"]),
+        asks_every_ms=int(_pairs(replies[6])["INFO-PERIOD"]),
     )
     if 2 in refusals:
         return told

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-
 import pytest
 
 from tests.unit.agent.primacy.servers import Server
@@ -28,13 +26,6 @@ def test_there_and_back() -> None:
     full = word(Server(TWO, "run", log=[1, 2], placed=True, replica=False))
     assert decode(full.encode()) == full
     assert full.is_primary
-
-
-def test_an_arbiter_of_an_earlier_version_says_nothing_of_its_disk() -> None:
-    told = json.loads(Word(ONE, "token", disk_works=False).encode())
-    assert not decode(json.dumps(told).encode()).disk_works
-    del told["disk_works"]
-    assert decode(json.dumps(told).encode()).disk_works, "or an older version could never be returned to"
 
 
 @pytest.mark.parametrize("text", [b"", b"[]", b"{}", b'{"member":"x","token":""}', b'{"member":1,"token":"","info":3}'])

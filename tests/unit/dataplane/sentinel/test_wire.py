@@ -92,10 +92,6 @@ def test_what_a_sentinel_may_refuse() -> None:
     assert wire.sentinel_view(AT, [*REPLIES[:5], None, PACE], {5: few}).quorum_told == "1 usable Sentinels. Not enough"
     assert not wire.may_be_refused(5, "the server answered: something else")
     assert not wire.may_be_refused(1, unknown)
-    # A set that was made before there was a right to this.
-    denied = "the server answered: NOPERM this user has no permissions to run the 'sentinel|debug' command"
-    assert wire.may_be_refused(6, denied)
-    assert wire.sentinel_view(AT, [*REPLIES[:6], None], {6: denied}).asks_every_ms is None
 
 
 @pytest.mark.parametrize("index", range(5))
