@@ -1,4 +1,4 @@
-"""With which passwords the Sentinels that watch this Pod's server may sign in there, as hashes (report F11).
+"""With which passwords the Sentinels that watch this Pod's server may sign in there, as hashes.
 
 A changed one is taken beside the former ones: Sentinels that run go on with theirs until `up` has started them anew.
 What the server was told is in a file on the memory volume, so that another agent process goes on from there.

@@ -1,4 +1,4 @@
-"""Certificates of the running server: loaded anew when their files have changed, without a restart (report B7)."""
+"""Certificates of the running server: loaded anew when their files have changed, without a restart."""
 
 from __future__ import annotations
 

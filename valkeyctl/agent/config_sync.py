@@ -2,7 +2,7 @@
 
 What is declared comes from the API server, within a second or so (a mount would be a minute late). The running server
 is told first; only what it has accepted is written for its next start, so that server and file never disagree, and a
-value that it refuses is reported and in effect nowhere (report B5).
+value that it refuses is reported and in effect nowhere.
 """
 
 from __future__ import annotations

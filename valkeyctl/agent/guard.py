@@ -1,7 +1,7 @@
 """The start guard: whether a member's server may start now, or must wait for another that has newer data.
 
 A primary's server that died and comes back within the node timeout, empty or from an old snapshot, is a primary still,
-and its replicas would copy its emptiness (reports C15, F4, F5). So a primary starts only when no other member of its
+and its replicas would copy its emptiness. So a primary starts only when no other member of its
 shard is ahead of it; while one is, it waits until that one was promoted (`stand_in`), and then joins as a replica.
 It joins as one only if a server that runs tells its own server so: where just disks know that another owns its slots
 by now, it would serve until that one comes up, and lose what it took meanwhile.

@@ -3,7 +3,7 @@ on one that outlives a restart of the node.
 
 A new Pod takes it from the mounted ConfigMap and Secret. From then on only what a running server has accepted is
 written, so that the next start in the same Pod reads neither a mount that is a minute old, nor a setting that the
-server refused (report B5), nor what is meant for the Pods of a newer version. Nothing here survives the Pod.
+server refused, nor what is meant for the Pods of a newer version. Nothing here survives the Pod.
 """
 
 from __future__ import annotations

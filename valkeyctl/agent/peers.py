@@ -60,7 +60,7 @@ class Peers(Generic[Said]):
         """The tales that these members' agents tell now; who doesn't answer in time isn't in it.
 
         All are asked at once. What isn't signed by an agent of this instance counts as no answer: the address may be
-        another Pod's by now (report C2).
+        another Pod's by now.
         """
         known, wanted = self.addresses(), frozenset(members) - {self._environment.member}
         told = self._put(known, [member for member in wanted if member in known], timeout_s)

@@ -1,4 +1,4 @@
-"""A changed password without a window in which somebody is locked out (report F11).
+"""A changed password without a window in which somebody is locked out.
 
 At first the server takes the new password beside the old one. When every member does so, this server signs in to its
 primary with the new one. The old one goes when every member takes the new one, and applications, which get a changed

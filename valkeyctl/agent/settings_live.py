@@ -81,7 +81,7 @@ def wanted(
 ) -> Wanted:
     """What the declared file `text` comes to in this Pod, whose server was last told `kept`. Pure.
 
-    A setting that is declared no more goes back to its default (report B6). `memory_limit`, in bytes, is that of the
+    A setting that is declared no more goes back to its default. `memory_limit`, in bytes, is that of the
     server's container as this Pod was made, `declared_limit` that of a new one: where that is larger, what takes more
     memory waits for it. `too_new`: the settings that wait for a Pod with a newer server. `in_touch`: see
     `replicas_in_touch`. A primary that is to need more of them than before goes on as it is until they are there: it

@@ -1,6 +1,6 @@
 """Who speaks: agents of one instance know each other by its password, which never goes over the wire.
 
-A Pod of another instance may have got the address of one of ours (report C2): what it says isn't signed with our key.
+A Pod of another instance may have got the address of one of ours: what it says isn't signed with our key.
 An answer is signed together with the question's nonce, so that an old answer is never taken for a new one. A question
 may well be an old one, sent again by somebody: it is answered, and nothing is ever done only because of it.
 """

@@ -1,4 +1,4 @@
-"""What a server tells of its disk: one that it can't write to has it refuse clients' writes (MISCONF, report B2).
+"""What a server tells of its disk: one that it can't write to has it refuse clients' writes (MISCONF).
 
 Pure, and light to import.
 """

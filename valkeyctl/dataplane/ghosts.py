@@ -1,8 +1,7 @@
 """Nodes that members tell of and that aren't members who answered: where each of them belongs.
 
 What is done about such a node depends on this alone, so it is decided in one place: a node that may come back is waited
-for, one that is gone for good is forgotten, and one that belongs to somebody else stops everything (reports C1, C2,
-C6).
+for, one that is gone for good is forgotten, and one that belongs to somebody else stops everything.
 """
 
 from __future__ import annotations

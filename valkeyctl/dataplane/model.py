@@ -19,7 +19,7 @@ BUS_PORT = 16379
 
 @dataclass(frozen=True, order=True)
 class Member:
-    """One place in an instance: the Pod `<instance>-s<shard>-<ordinal>`. Says nothing about its role (report C7)."""
+    """One place in an instance: the Pod `<instance>-s<shard>-<ordinal>`. Says nothing about its role."""
 
     shard: int
     ordinal: int
@@ -67,7 +67,7 @@ class Address:
 
 
 Directory = Callable[[], Mapping[Member, Endpoint]]
-"""The Pods of the instance that exist now and have an address; asked anew on every call (reports C1, C2)."""
+"""The Pods of the instance that exist now and have an address; asked anew on every call."""
 
 
 @dataclass(frozen=True)

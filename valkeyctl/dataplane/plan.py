@@ -60,7 +60,7 @@ def plan(spec: Spec, view: View) -> Plan:
     """What to do next to get from what was seen to what is declared. Pure and deterministic; Done at the goal.
 
     Steps are those that can be taken from this view; after them the caller observes and plans again. What can't be
-    decided or repaired in one shard keeps nothing from being done in the others (report C9). Blocked only when nothing
+    decided or repaired in one shard keeps nothing from being done in the others. Blocked only when nothing
     else is left to do or to wait for.
     """
     k = Knowledge(spec, view)

@@ -1,4 +1,4 @@
-"""Forget nodes that exist no more, on all members in one round; never one whose data may be saved (report C6)."""
+"""Forget nodes that exist no more, on all members in one round; never one whose data may be saved."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Touch nothing that belongs to somebody else, and part from it where nobody loses anything by that (report C2).
+"""Touch nothing that belongs to somebody else, and part from it where nobody loses anything by that.
 
 Members can't shake off a stranger that lives: it introduces itself again, and a FORGET spreads to the strangers, who
 then forget one another. So whoever of ours has nothing leaves them instead, and what has something stays (ADR 136).

@@ -25,7 +25,7 @@ def introduce_members(k: Knowledge, shards: Sequence[Shard], found: Findings, *,
 
     A single seed would leave the rest to gossip, which takes a second or more; directly it takes a fifth of that. Pairs
     whose entry is stale, because one came back under a new address, are introduced again in the same way; the servers
-    recognise one another by id and correct the address (report C1). Nobody is introduced to who is `apart`.
+    recognise one another by id and correct the address. Nobody is introduced to who is `apart`.
     """
     nodes = [node for member, node in k.nodes.items() if member not in apart]
     # An epoch can be set only on a node that knows nobody, so that comes first; and what two strangers both claim has

@@ -1,4 +1,4 @@
-"""Let go of the members of a shard that is leaving, once it has given away all it had (reports C6, C11)."""
+"""Let go of the members of a shard that is leaving, once it has given away all it had."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Slots that were left open between two nodes: finish what has begun, return to stable what has not (reports C4, C18).
+"""Slots that were left open between two nodes: finish what has begun, return to stable what has not.
 
 A slot is open when its owner lets keys go to another node one by one. A key is then on either side, and clients find it
 by following redirections. Going on to the end is what never loses one: the owner gives the slot over only when it holds

@@ -34,7 +34,7 @@ def plan_roles(spec: Spec, view: View) -> Plan:
 
 
 def plan_retreat(spec: Spec, view: View, *, keep: int) -> Plan:
-    """What to do next so that every primary is among the first `keep` members of its shard (report C7). Pure.
+    """What to do next so that every primary is among the first `keep` members of its shard. Pure.
 
     `spec` has all members that there are now, those that are to go among them. A shard whose primary can't be told is
     waited for, since it may be one that goes; one without slots has nothing to lose with any of them. Meanwhile the

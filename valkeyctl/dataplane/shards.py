@@ -1,4 +1,4 @@
-"""Who a shard's primary is, or is to be: found by asking, never by ordinal, which only breaks ties (report C7)."""
+"""Who a shard's primary is, or is to be: found by asking, never by ordinal, which only breaks ties."""
 
 from __future__ import annotations
 

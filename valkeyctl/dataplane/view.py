@@ -34,7 +34,7 @@ class Why(StrEnum):
 
 @dataclass(frozen=True)
 class Peer:
-    """A node as another node knows it. Its address is hearsay: it is compared, and never connected to (report C2).
+    """A node as another node knows it. Its address is hearsay: it is compared, and never connected to.
 
     `primary_id` is "" for a primary. `failed` means that a majority agreed on it, `suspect` that the teller alone
     gets no answer, `handshake` that the two are still being introduced (the id is then a temporary one), `address` is

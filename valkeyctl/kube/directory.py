@@ -79,7 +79,7 @@ def member_of(pod: Object, instance: str) -> Member | None:
     """The member that a Pod is; None where only its labels or its name look like one.
 
     The name must fit, and the controller be that shard's StatefulSet: a Pod of another instance that carries our
-    labels is never spoken to (reports C1, C2).
+    labels is never spoken to.
     """
     name = str(pod["metadata"]["name"])
     member = member_of_host(instance, name)

@@ -1,4 +1,4 @@
-"""Settings are tried on a server before they are written anywhere, so that a bad one is in no file (B5).
+"""Settings are tried on a server before they are written anywhere, so that a bad one is in no file.
 
 What the table of the server's settings knows was checked long before; this is for what only a server can judge: a
 locale, a number of clients that the machine allows, one setting beside another, a name that an image of unknown version

@@ -1,6 +1,6 @@
 """Where neither a Lease nor Sentinels decide, nobody stops a primary that can't be reached. So agents promote no other.
 
-That one may take writes still, behind a cut network (report F3): only a person, who runs `up`, can tell.
+That one may take writes still, behind a cut network: only a person, who runs `up`, can tell.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Hangs up on clients of a server that isn't the primary any more (report F16).
+"""Hangs up on clients of a server that isn't the primary any more.
 
 A connection outlives the role: who keeps it is told READONLY for ever, or reads what is older and takes it for the
 newest. So it is ended, but only when the Service leads to another member: before that a client would just come back.

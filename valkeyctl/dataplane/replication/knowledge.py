@@ -108,7 +108,7 @@ class Knowledge:
         return [member for member, one in missing if isinstance(one, Unreachable) and one.why is Why.LOADING]
 
     def is_outdone(self, primary: ServerView) -> bool:
-        """Whether a primary that nobody has followed yet took nothing by itself, and a replica has more (report F4).
+        """Whether a primary that nobody has followed yet took nothing by itself, and a replica has more.
 
         That is one which started empty, or from an old disk. The replicas of other primaries don't count: which of
         several primaries stays is another question. Nor do its own: they were asked a moment later.

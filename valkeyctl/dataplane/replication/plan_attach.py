@@ -78,7 +78,7 @@ def _would_lose_keys(k: Knowledge, node: ServerView, primary: ServerView) -> boo
 
 
 def _take_in(k: Knowledge, node: ServerView, primary: ServerView, found: Gathered[Action]) -> None:
-    """A second primary becomes a replica (reports F3, F5).
+    """A second primary becomes a replica.
 
     What it took by itself since the two parted is dropped: most often it is the former primary, come back with what it
     had not sent to anybody, or a replica on which keys expired, and as long as it isn't attached there are two

@@ -1,4 +1,4 @@
-"""Touch nothing that belongs to somebody else (report C2)."""
+"""Touch nothing that belongs to somebody else."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who the primary is, or is to be: found by asking, never by ordinal, which only breaks ties (reports C7, F2 to F5).
+"""Who the primary is, or is to be: found by asking, never by ordinal, which only breaks ties.
 
 Where a server calls itself the primary, that is a decision somebody made, and it stays. Where none does, the one with
 the most data becomes it; where that can't be told, a person is asked. ADR 0110 has the reasons.
@@ -68,7 +68,7 @@ def settled_primary(k: Knowledge) -> Member | None:
 
 
 def _keep(k: Knowledge, claimants: Sequence[ServerView]) -> Choice:
-    """Of primaries with data, the one that stays (report F3); of several a person, or whoever decides, may have to say.
+    """Of primaries with data, the one that stays; of several a person, or whoever decides, may have to say.
 
     Until then all of them take writes: to have one step back would drop what it took.
     """
@@ -119,7 +119,7 @@ def _contains(k: Knowledge, one: ServerView, other: ServerView) -> bool:
 
 
 def _most_advanced(k: Knowledge, with_data: Sequence[ServerView]) -> ServerView | Blocked:
-    """Who has the most data (report F2).
+    """Who has the most data.
 
     The log of the former primary lacks what it took in the last two seconds, which it may not have written yet. So a
     replica comes first that never stopped and followed it to its end; but one that was cut off before that may have
@@ -242,7 +242,7 @@ def _detail(k: Knowledge, member: Member) -> str:
 
 
 def _form(k: Knowledge) -> Choice:
-    """Nobody who answers has data: who is to begin, as soon as it is sure that nobody else has any (report F4)."""
+    """Nobody who answers has data: who is to begin, as soon as it is sure that nobody else has any."""
     if not k.nodes:
         return Choice()
     spec = k.spec

@@ -14,7 +14,7 @@ DEFAULT_PRIORITY = 100
 """The servers' own default for `replica-priority`."""
 
 CRASH_AT_HANDOVER = frozenset({"9.1.0"})
-"""Releases whose Sentinels may crash at `SENTINEL FAILOVER … COORDINATED` (report F15), which isn't used there.
+"""Releases whose Sentinels may crash at `SENTINEL FAILOVER … COORDINATED`, which isn't used there.
 
 Source: https://github.com/valkey-io/valkey/issues/4066
 """
