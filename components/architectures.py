@@ -17,7 +17,7 @@ from .overlay import laid_over
 from .owned import owned_reason
 from .problems import Problem, fail, gathered, nearest, refuse, unknown_key
 from .sentinel_rules import OF_THEIR_PODS
-from .server_settings import SETTINGS
+from .versions import SETTINGS
 
 _WHICH = (
     "`cluster`: shards, of which each has a primary; `failover`: one primary, which Sentinels fail over; `replica`: "

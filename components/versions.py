@@ -2,9 +2,23 @@
 
 from __future__ import annotations
 
+import json
 import re
+from pathlib import Path
 
-from .server_settings import DEFAULTS, SETTINGS, START_ONLY
+# Generated from real servers by `python -m tools.generate_catalog`; do not edit it by hand (ADR 31).
+_CATALOG = json.loads(Path(__file__).with_name("catalog.json").read_text(encoding="utf-8"))
+
+SETTINGS: dict[str, dict[str, str]] = {version: entry["kinds"] for version, entry in _CATALOG.items()}
+"""For each minor version, the kind of each configuration directive.
+
+The kinds are `bool`, `text`, `memory-or-percent`, `enum` followed by its choices, `int` and `memory` followed by their
+minimum and maximum if the server reports them, and `special` for a directive with its own syntax.
+"""
+START_ONLY: dict[str, frozenset[str]] = {version: frozenset(entry["startOnly"]) for version, entry in _CATALOG.items()}
+"""For each minor version, the directives that `CONFIG SET` rejects, so that a change needs a restart."""
+DEFAULTS: dict[str, dict[str, str]] = {version: entry["defaults"] for version, entry in _CATALOG.items()}
+"""For each minor version, the default value of each directive that `CONFIG SET` accepts."""
 
 REPOSITORY = "valkey/valkey"
 #: Version line → the release that is run when the line is asked for. The newest line is the default.

@@ -46,9 +46,8 @@ from components.placement import Placement, Toleration  # noqa: E402
 from components.rules import NODE_TIMEOUT_MS as NODE_TIMEOUT_RANGE  # noqa: E402
 from components.sentinel_args import Sentinel, SentinelReference  # noqa: E402
 from components.server_config import WIRE_WORDS  # noqa: E402
-from components.server_settings import SETTINGS, START_ONLY  # noqa: E402
 from components.tls import Tls  # noqa: E402
-from components.versions import RELEASES, image_of  # noqa: E402
+from components.versions import RELEASES, SETTINGS, START_ONLY, image_of  # noqa: E402
 from settings import Kubernetes  # noqa: E402
 
 _MARKED = re.compile(r"(<!-- begin ([a-z-]+) -->\n).*?(<!-- end -->)", re.DOTALL)

@@ -41,7 +41,7 @@ from components.architectures import INSTANCES, OF_ONE_INSTANCE, AnyInstance, ke
 from components.config_files import CLUSTER_DEFAULTS, MOVING_DEFAULTS  # noqa: E402
 from components.owned import owned_reason  # noqa: E402
 from components.placement import Placement  # noqa: E402
-from components.server_settings import DEFAULTS, SETTINGS, START_ONLY  # noqa: E402
+from components.versions import DEFAULTS, SETTINGS, START_ONLY  # noqa: E402
 from settings import Kubernetes, StackConfig  # noqa: E402
 
 _LARGE = 2**53

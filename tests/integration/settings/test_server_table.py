@@ -10,31 +10,29 @@ from components import ClusterArgs
 from components.config_files import base_file, live_file, settings_input
 from components.owned import DIRECTIVES, owned_reason, owned_table
 from components.server_config import value_problem
-from components.server_settings import DEFAULTS, SETTINGS, START_ONLY
-from components.versions import RELEASES
+from components.versions import DEFAULTS, RELEASES, SETTINGS, START_ONLY
 from tests.dataplane.servers import LINES, binary
-from tests.integration.settings.server_table import Table, ask, render, running
+from tools.generate_catalog import TARGET, WHEELS, VersionCatalog, probe, render, running
 from valkeyctl.dataplane.settings import differing, directive
 
 pytestmark = pytest.mark.core
 
 # Old words of the wire, which are understood but not offered here.
 WIRE_DEFAULTS = {"client-output-buffer-limit"}
-TABLES = {line: Table(SETTINGS[line], START_ONLY[line], DEFAULTS[line]) for line in SETTINGS}
+TABLES = {line: VersionCatalog(SETTINGS[line], START_ONLY[line], DEFAULTS[line]) for line in SETTINGS}
 
 
 def test_there_is_a_server_for_each_version_line() -> None:
-    assert set(LINES) == set(SETTINGS) == set(RELEASES)
+    assert set(LINES) == set(WHEELS) == set(SETTINGS) == set(RELEASES)
 
 
 @pytest.mark.parametrize("line", LINES)
 def test_table_is_what_the_server_says(line: str) -> None:
-    assert ask(line) == TABLES[line]
+    assert probe(line) == TABLES[line]
 
 
 def test_file_is_what_its_writer_writes() -> None:
-    source = Path(__file__).parents[3] / "components" / "server_settings.py"
-    assert source.read_text() == render(TABLES)
+    assert TARGET.read_text() == render(TABLES)
 
 
 @pytest.mark.parametrize("line", LINES)

@@ -6,7 +6,7 @@ import pytest
 
 from components import ClusterArgs, FailoverArgs, ReplicaArgs
 from components.config_files import config_data, keeps_data
-from components.server_settings import DEFAULTS, START_ONLY
+from components.versions import DEFAULTS, START_ONLY
 
 MOVING = "slot-migration-max-failover-repl-bytes"
 SAVING = "cluster-config-save-behavior"

@@ -2,10 +2,10 @@
 
 import pytest
 
-from components.server_settings import SETTINGS
 from components.versions import (
     DEFAULT_LINE,
     RELEASES,
+    SETTINGS,
     image_of,
     image_problem,
     settings_of,

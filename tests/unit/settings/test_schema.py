@@ -15,7 +15,7 @@ import pytest
 import yaml
 
 from components.architectures import INSTANCES, OF_ONE_INSTANCE, keys_of
-from components.server_settings import SETTINGS
+from components.versions import SETTINGS
 from settings import parse
 from tests.unit.settings.bad_configs import BAD
 

@@ -1,0 +1,1 @@
+"""Maintenance scripts for developers. Not part of the installed package."""
