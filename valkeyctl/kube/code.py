@@ -1,4 +1,4 @@
-"""The ConfigMap that holds the agents' code."""
+"""The ConfigMap that holds the agent bundle."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ _ATTEMPTS = 3
 
 
 def read_code(api: Api, namespace: str, name: str) -> Object | None:
-    """The ConfigMap; None where there is none. Errors: those of the API."""
+    """Return the ConfigMap, or None if it does not exist. Raises KubeError if the request fails."""
     return api.find(path_of("v1", "configmaps", namespace, name))
 
 
-def code_in(known: Object | None, file: str) -> bytes:
-    """The bytes under `file`; none where there is no such ConfigMap, no such file, or something else in it. Pure."""
-    text = ((known or {}).get("binaryData") or {}).get(file) or ""
+def binary_file(config_map: Object | None, key: str) -> bytes:
+    """Return the decoded `binaryData[key]`, or b"" if the ConfigMap or the key is missing or the value is invalid."""
+    encoded = ((config_map or {}).get("binaryData") or {}).get(key) or ""
     try:
-        return base64.b64decode(text, validate=True)
+        return base64.b64decode(encoded, validate=True)
     except binascii.Error:
         return b""
 
@@ -37,27 +37,29 @@ def write_code(
     owners: Sequence[str],
     labels: Mapping[str, str],
 ) -> None:
-    """Writes file name → base64 into our ConfigMap, and makes that where there is none. Idempotent.
+    """Create or update the ConfigMap so that its `binaryData` has `files` (file name to base64). Idempotent.
 
-    `owners`: the owner, then what it was called before. Errors: OwnedByOthers, those of the API.
+    `owners` is the current owner followed by its former names. Raises OwnedByOthers if the ConfigMap exists with
+    another owner, and KubeError if a request fails.
     """
     collection = path_of("v1", "configmaps", namespace)
     metadata: Object = {"labels": dict(labels), "annotations": {OWNER_ANNOTATION: owners[0]}}
-    written: Object = {"apiVersion": "v1", "kind": "ConfigMap", "binaryData": dict(files)}
+    body: Object = {"apiVersion": "v1", "kind": "ConfigMap", "binaryData": dict(files)}
     for attempt in range(_ATTEMPTS):
-        known = api.find(f"{collection}/{name}")
+        existing = read_code(api, namespace, name)
         try:
-            if known is None:
-                api.create(collection, {**written, "metadata": {**metadata, "name": name, "namespace": namespace}})
+            if existing is None:
+                api.create(collection, {**body, "metadata": {**metadata, "name": name, "namespace": namespace}})
+            elif (owner := owner_of(existing)) in owners:
+                # With the resourceVersion, a concurrent write causes a conflict, and the owner is checked again.
+                version = {"resourceVersion": existing["metadata"]["resourceVersion"]}
+                api.merge(f"{collection}/{name}", {**body, "metadata": {**metadata, **version}})
             else:
-                if owner_of(known) not in owners:
-                    raise OwnedByOthers(
-                        f"ConfigMap '{name}' exists and belongs to {owner_of(known) or 'nobody that it names'}",
-                        remedy="Delete it, or choose another name for the instance.",
-                    )
-                # Of what was read: whoever changes it meanwhile is seen, and looked at again.
-                version = {"resourceVersion": known["metadata"]["resourceVersion"]}
-                api.merge(f"{collection}/{name}", {**written, "metadata": {**metadata, **version}})
+                cause = f"belongs to {owner}" if owner else f"has no {OWNER_ANNOTATION} annotation"
+                raise OwnedByOthers(
+                    f"cannot write the agent bundle: ConfigMap '{name}' exists and {cause}",
+                    remedy="Delete the ConfigMap, or choose another name for the instance.",
+                )
         except (ApiConflict, ApiNotFound):
             if attempt == _ATTEMPTS - 1:
                 raise

@@ -1,4 +1,4 @@
-"""AgentCode: the code of the agents, in a ConfigMap, and of that only a digest in Pulumi's state."""
+"""The AgentCode resource: the ConfigMap with the agent bundle. Pulumi's state holds only hashes of the bundle."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Any
 import pulumi
 from pulumi import dynamic
 
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.lifecycle.bundle import BUNDLE_FILE, agent_bundle
 from valkeyctl.lifecycle.changes import owners
 from valkeyctl.lifecycle.connection import Connection, options
 from valkeyctl.lifecycle.props import CONNECTION_KEYS, changed, place_of
@@ -18,51 +20,55 @@ from valkeyctl.lifecycle.pulumi_compat import engine
 if TYPE_CHECKING:
     from valkeyctl.kube.access import Object
 
+# The Kubernetes client is imported inside functions, because the program imports this module and never needs it.
+# ruff: noqa: PLC0415
+
 
 class AgentCodeProvider(Provider):
-    """Pickled by reference into Pulumi's state: the path of this class may never change."""
+    """The provider of AgentCode. Pulumi pickles it by reference, so its import path must not change.
+
+    The outputs are the inputs and two more: `sha256`, the hash of the file as it was last written, and `drifted`,
+    whether the last refresh found other bytes in the ConfigMap.
+    """
 
     def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
-        """Looks at the ConfigMap itself: another code in it is put back."""
-        from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
-
+        """Report a change if an input changed or the ConfigMap has drifted. Only warns if the API request fails."""
         replaces = changed(olds, news, ("namespace", "config_map"))
-        differs = bool(changed(olds, news, ("digest", "owner", "labels", *CONNECTION_KEYS)))
-        if not replaces and not differs:
-            try:
-                differs = _found(_known(news), olds)["digest"] != news["digest"]
-            except ValkeyctlError as error:
-                engine().warn(str(error))
-        return dynamic.DiffResult(changes=bool(replaces) or differs, replaces=replaces)
+        if replaces or changed(olds, news, ("digest", "owner", "labels", *CONNECTION_KEYS)):
+            return dynamic.DiffResult(changes=True, replaces=replaces)
+        try:
+            drifted = _has_drifted(_read_config_map(news), olds)
+        except ValkeyctlError as error:
+            engine().warn(str(error))
+            drifted = bool(olds.get("drifted"))
+        return dynamic.DiffResult(changes=drifted, replaces=[])
 
     def create_it(self, props: Props) -> dynamic.CreateResult:
-        """Writes it; one of ours that is there already is adopted."""
+        """Write the ConfigMap, adopting an existing one that has the same owner."""
         return dynamic.CreateResult(f"{props['namespace']}/{props['config_map']}", self.update_it({}, props))
 
     def read_it(self, id_: str, props: Props) -> dynamic.ReadResult:
-        """Which code is there. Gone is only what the API server says is gone."""
-        from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
-
+        """Record whether the ConfigMap has drifted or was deleted. Keeps the state if the API request fails."""
         try:
-            known = _known(props)
+            config_map = _read_config_map(props)
         except ValkeyctlError as error:
             engine().warn(str(error))
             return dynamic.ReadResult(id_, props)
-        if known is None:
+        if config_map is None:
             return dynamic.ReadResult(None, props)
-        return dynamic.ReadResult(id_, {**props, **_found(known, props)})
+        return dynamic.ReadResult(id_, {**props, "drifted": _has_drifted(config_map, props)})
 
     def update_it(self, olds: Props, news: Props) -> Props:
-        """Writes the code that the program declared by its digest."""
-        from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
-        from valkeyctl.kube.code import write_code  # noqa: PLC0415
-        from valkeyctl.lifecycle.bundle import BUNDLE_FILE, agent_bundle  # noqa: PLC0415
-        from valkeyctl.lifecycle.session import api_of  # noqa: PLC0415
+        """Build the bundle and write it. Idempotent. Raises ValkeyctlError if its digest is not the requested one."""
+        from valkeyctl.kube.code import write_code
+        from valkeyctl.lifecycle.session import api_of
 
         place, bundle = place_of(news), agent_bundle()
         if bundle.digest != news["digest"]:
             raise ValkeyctlError(
-                "the sources of the agent were changed while pulumi ran", remedy="Run `pulumi up` again."
+                "cannot write the agent bundle: its sources changed while Pulumi was running "
+                f"(expected digest {news['digest']}, found {bundle.digest})",
+                remedy="Run `pulumi up` again.",
             )
         write_code(
             api_of(place, patience_s=WRITE_PATIENCE_S),
@@ -72,53 +78,41 @@ class AgentCodeProvider(Provider):
             owners=owners(olds, news),
             labels={str(key): str(value) for key, value in (news.get("labels") or {}).items()},
         )
-        return {**news, "written": sha256(bundle.content).hexdigest()}
+        return {**news, "sha256": sha256(bundle.content).hexdigest(), "drifted": False}
 
     def delete_it(self, props: Props) -> None:
-        """Deletes our ConfigMap, and no other's."""
-        from valkeyctl.kube.access import path_of  # noqa: PLC0415
-        from valkeyctl.kube.ownership import owner_of  # noqa: PLC0415
-        from valkeyctl.lifecycle.session import api_of  # noqa: PLC0415
+        """Delete the ConfigMap unless it has another owner. Idempotent."""
+        from valkeyctl.kube.access import path_of
+        from valkeyctl.kube.ownership import owner_of
+        from valkeyctl.lifecycle.session import api_of
 
         place = place_of(props)
-        known = _known(props)
-        if known is not None and owner_of(known) == place.owner:
+        config_map = _read_config_map(props)
+        if config_map is not None and owner_of(config_map) == place.owner:
             path = path_of("v1", "configmaps", place.namespace, str(props["config_map"]))
-            api_of(place).delete(path, uid=str(known["metadata"]["uid"]))
+            api_of(place).delete(path, uid=str(config_map["metadata"]["uid"]))
 
 
-def _known(props: Props) -> Object | None:
-    from valkeyctl.kube.code import read_code  # noqa: PLC0415
-    from valkeyctl.lifecycle.session import api_of  # noqa: PLC0415
+def _read_config_map(props: Props) -> Object | None:
+    from valkeyctl.kube.code import read_code
+    from valkeyctl.lifecycle.session import api_of
 
     place = place_of(props)
     return read_code(api_of(place), place.namespace, str(props["config_map"]))
 
 
-def _found(known: Object | None, props: Props) -> Props:
-    """The digest of the code in a ConfigMap, "" where there is none that could run, and of which bytes it is.
+def _has_drifted(config_map: Object | None, outputs: Props) -> bool:
+    """Return whether the bundle in the ConfigMap is missing or differs in any byte from the one last written."""
+    from valkeyctl.kube.code import binary_file
 
-    To read it out of the bytes takes a fifth of a second, at each `up`; mostly they are those that were last seen.
-    """
-    from valkeyctl.kube.code import code_in  # noqa: PLC0415
-    from valkeyctl.lifecycle.bundle import BUNDLE_FILE, opened  # noqa: PLC0415
-
-    content = code_in(known, BUNDLE_FILE)
-    written = sha256(content).hexdigest()
-    if props.get("written") == written:
-        return {"digest": props["digest"]}
-    bundle = opened(content)
-    digest = bundle.digest if bundle else ""
-    # An instance of a former version has no `written` until its code changes: that alone is no drift.
-    return {"digest": digest} if digest == props.get("digest") else {"digest": digest, "written": written}
+    return sha256(binary_file(config_map, BUNDLE_FILE)).hexdigest() != outputs.get("sha256")
 
 
 class AgentCode(dynamic.Resource, module="valkey", name="AgentCode"):
-    """The ConfigMap with the agents' code.
+    """The ConfigMap with the agent bundle.
 
-    Not one of Pulumi's own ConfigMaps: its state would hold six hundred kilobytes twice for each instance, be written
-    with them at every step of every `up`, and `pulumi preview --diff` would compare two such texts letter by letter,
-    with no bound on the time that it takes.
+    A pulumi-kubernetes ConfigMap would put several hundred kilobytes into the state twice per instance, and
+    `pulumi preview --diff` would compare two such strings character by character, with no time limit.
     """
 
     def __init__(
@@ -133,7 +127,7 @@ class AgentCode(dynamic.Resource, module="valkey", name="AgentCode"):
         labels: Mapping[str, pulumi.Input[str]] | None = None,
         opts: pulumi.ResourceOptions | None = None,
     ) -> None:
-        """`digest`: of the bundle that this very process and the provider's find installed."""
+        """`digest` is `agent_bundle().digest`; the provider process builds the bundle again and checks it."""
         props: dict[str, Any] = {
             **connection.props(),
             "namespace": namespace,

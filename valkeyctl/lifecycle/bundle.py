@@ -1,9 +1,7 @@
-"""The agent's code, `agent.pyz`: what runs in each Pod beside the server, on a stock Python image.
+"""The agent bundle, `agent.pyz`: the code that the sidecar runs on a stock Python image (ADR 0060).
 
-Made anew by every run of the program, on whatever machine that is, and part of what is deployed: so the same sources
-have to give the same bytes everywhere, or every change of machines would roll every Pod. Hence no times, no modes, no
-paths of the machine, everything sorted, and the zip's entries stored: there are several zlibs, each with other bytes.
-What is large is compressed inside by bzip2, of which there is one; `bundle_main` says why it is in parts.
+The bundle's digest is part of the Pod template, so a new digest replaces every Pod. The digest therefore covers only
+code that the agent imports, without docstrings and comments, and is the same on every machine that runs Pulumi.
 """
 
 from __future__ import annotations
@@ -11,131 +9,103 @@ from __future__ import annotations
 import base64
 import bz2
 import io
+import json
 import zipfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cache, cached_property
 from hashlib import sha256
-from importlib.util import find_spec
+from importlib import metadata
 from pathlib import Path
 
-from valkeyctl.lifecycle.bundle_main import PARTS, unpack
+import pulumi
 
-#: The file's name in the ConfigMap, and where it is mounted.
+from valkeyctl.lifecycle.bundle_main import MODULES_ENTRY
+from valkeyctl.lifecycle.bundle_sources import collect, strip
+
+#: The key in the ConfigMap, and so the name of the mounted file.
 BUNDLE_FILE = "agent.pyz"
-#: Most bytes of it, in base64 as it lies in the ConfigMap. The API server takes 1 MiB for a whole ConfigMap.
-MOST_BYTES = 900 * 1024
+#: The libraries in the bundle and their versions. pyproject.toml pins the same versions.
+LIBRARIES = {"urllib3": "2.8.0", "valkey": "6.2.0"}
 
-#: Of `valkeyctl`, what the agent is made of. The rest needs Pulumi, or is for people.
-_OWN = ("agent", "dataplane", "kube")
-#: Parts of the libraries that nothing of ours imports: commands of server modules, other ways to make connections.
-_LEFT_OUT = (
-    "urllib3/contrib/emscripten/",
-    "urllib3/contrib/pyopenssl.py",
-    "urllib3/contrib/socks.py",
-    "urllib3/http2/connection.py",
-    "valkey/commands/bf/",
-    "valkey/commands/graph/",
-    "valkey/commands/json/",
-    "valkey/commands/search/",
-    "valkey/commands/timeseries/",
-    "valkey/ocsp.py",
-)
-#: The earliest time that a zip can hold.
-_NO_TIME = (1980, 1, 1, 0, 0, 0)
-_MADE_ON_UNIX = 3
+_ENTRY_MODULE = "valkeyctl.agent.main"
+_ZIP_EPOCH = (1980, 1, 1, 0, 0, 0)
+_ZIP_SYSTEM_UNIX = 3
 
 
 @dataclass(frozen=True)
 class Bundle:
-    """All that is in `agent.pyz`: the loader, and path → source of each part."""
+    """The contents of `agent.pyz`: the source of its `__main__.py`, and the source of each module by path."""
 
     loader: bytes
-    parts: Mapping[str, Mapping[str, bytes]] = field(repr=False)
+    modules: Mapping[str, str] = field(repr=False)
 
     @cached_property
     def content(self) -> bytes:
-        """The file's bytes. Compressed at the first use, in a sixth of a second."""
-        packed = {part: bz2.compress(pack(sources), 9) for part, sources in self.parts.items()}
-        return _zip({"__main__.py": self.loader, **packed})
+        """The bytes of `agent.pyz`.
+
+        The zip entries are stored and the modules are compressed with bzip2, because the output of deflate differs
+        between zlib, zlib-ng and others.
+        """
+        return _zip({"__main__.py": self.loader, MODULES_ENTRY: bz2.compress(_to_json(self.modules), 9)})
 
     @cached_property
     def base64(self) -> str:
-        """As a ConfigMap's `binaryData` holds it."""
+        """The value for the ConfigMap's `binaryData`."""
         return base64.b64encode(self.content).decode()
 
     @cached_property
     def digest(self) -> str:
-        """Changes when the code does. Of what is in it, since every preview needs it and not one byte of the rest."""
-        whole = sha256(self.loader)
-        for part, sources in sorted(self.parts.items()):
-            whole.update(f"\0{part}\0".encode())
-            whole.update(pack(sources))
-        return whole.hexdigest()[:16]
+        """The version of the agent's code, as 16 hexadecimal digits.
+
+        A library counts by its pinned version, not by its files: builds of one release differ in generated files such
+        as `urllib3/_version.py`.
+        """
+        own = {path: source for path, source in self.modules.items() if path.partition("/")[0] not in LIBRARIES}
+        return sha256(self.loader + _to_json(own) + _to_json(LIBRARIES)).hexdigest()[:16]
 
 
 @cache
 def agent_bundle() -> Bundle:
-    """The bundle of the sources that are installed. Read once in a process."""
-    return build({name: _folder_of(name) for packages in PARTS.values() for name in packages})
+    """Return the bundle of the running copy of `valkeyctl`, built once per process. Raises as `build`."""
+    return build(Path(__file__).parents[1])
 
 
-def build(roots: Mapping[str, Path]) -> Bundle:
-    """The bundle of these packages: name → folder. `valkeyctl` and the libraries have to be among them."""
-    return Bundle(
-        _text(Path(__file__).with_name("bundle_main.py")),
-        {
-            part: {path: text for name in packages for path, text in _sources(name, roots[name])}
-            for part, packages in PARTS.items()
-        },
-    )
+def build(package: Path) -> Bundle:
+    """Build the bundle from the `valkeyctl` package in directory `package` and the installed libraries.
+
+    Raises pulumi.RunError if a library is not installed in its pinned version.
+    """
+    packages = {"valkeyctl": package, **{name: _library_directory(name) for name in LIBRARIES}}
+    loader = strip(package / "lifecycle" / "bundle_main.py")
+    return Bundle(loader.encode(), collect(_ENTRY_MODULE, packages))
 
 
-def opened(content: bytes) -> Bundle | None:
-    """What is in the bytes of a bundle; None where they are none of this version's form."""
-    try:
-        with zipfile.ZipFile(io.BytesIO(content)) as archive:
-            parts = {part: dict(unpack(bz2.decompress(archive.read(part)))) for part in PARTS}
-            return Bundle(archive.read("__main__.py"), parts)
-    except (zipfile.BadZipFile, KeyError, OSError, ValueError):
-        return None
+def _library_directory(name: str) -> Path:
+    """Return the directory of an installed library, without importing it, after checking its version."""
+    required = f"{name}=={LIBRARIES[name]}"
+    installed = next(iter(metadata.distributions(name=name)), None)
+    if installed is None or installed.version != LIBRARIES[name]:
+        found = f"{name} {installed.version} is installed" if installed else f"{name} is not installed"
+        raise pulumi.RunError(
+            "cannot build the agent bundle\n"
+            f"  cause: the agent runs {required} in every Pod, but {found}\n"
+            f"  fix:   run `pip install {required}` in the Python environment of the Pulumi program"
+        )
+    return Path(str(installed.locate_file(name)))
 
 
-def pack(sources: Mapping[str, bytes]) -> bytes:
-    """Path → source, in the form that `bundle_main.unpack` reads."""
-    return b"".join(b"%s\n%d\n%s" % (path.encode(), len(text), text) for path, text in sorted(sources.items()))
-
-
-def _sources(name: str, folder: Path) -> Iterator[tuple[str, bytes]]:
-    """(path, source) of the modules of one package that belong into the bundle; paths start with the package."""
-    for file in folder.rglob("*.py"):
-        parts = file.relative_to(folder).parts
-        path = "/".join((name, *parts))
-        if name == "valkeyctl" and parts[0] not in (*_OWN, "__init__.py"):
-            continue
-        if not path.startswith(_LEFT_OUT):
-            yield path, _text(file)
-
-
-def _text(file: Path) -> bytes:
-    """A source, with the same line ends whatever the checkout made of them."""
-    return file.read_bytes().replace(b"\r\n", b"\n")
-
-
-def _folder_of(package: str) -> Path:
-    """Where a package is installed, without importing it."""
-    spec = find_spec(package)
-    if spec is None or not spec.submodule_search_locations:
-        raise ModuleNotFoundError(f"the agent's bundle needs the package {package}, which isn't installed")
-    return Path(next(iter(spec.submodule_search_locations)))
+def _to_json(mapping: Mapping[str, str]) -> bytes:
+    return json.dumps(mapping, sort_keys=True).encode()
 
 
 def _zip(entries: Mapping[str, bytes]) -> bytes:
-    target = io.BytesIO()
-    with zipfile.ZipFile(target, "w", zipfile.ZIP_STORED) as archive:
+    """Return an uncompressed zip file that records no time, file mode or operating system of this machine."""
+    buffer = io.BytesIO()
+    with zipfile.ZipFile(buffer, "w") as archive:
         for name, content in sorted(entries.items()):
-            entry = zipfile.ZipInfo(name, _NO_TIME)
-            entry.create_system = _MADE_ON_UNIX
+            entry = zipfile.ZipInfo(name, _ZIP_EPOCH)
+            entry.create_system = _ZIP_SYSTEM_UNIX
             entry.external_attr = 0o100644 << 16
             archive.writestr(entry, content, zipfile.ZIP_STORED)
-    return target.getvalue()
+    return buffer.getvalue()

@@ -1,136 +1,81 @@
-"""What Python runs of the agent's bundle: as `__main__` in `agent.pyz` (see `bundle`), it lets the rest be imported.
+"""The entry point of the agent bundle: `__main__.py` in `agent.pyz` (ADR 0060).
 
-The container's root is read-only, so nothing is unpacked to disk: modules are compiled from memory. The file is read
-once, whole: the mounted one is exchanged under a running agent when a new version is deployed, and an import that
-comes later must not find the new version's modules. The libraries are only decompressed when one of them is imported.
-
-As little as possible is imported here. Stock Python images have no bytecode of the standard library, so whatever is
-imported is compiled at each start, in every Pod, before its server may start.
+Modules are imported from memory, for two reasons. The container's root file system is read-only. And the kubelet
+replaces the mounted file when the ConfigMap changes, so a later import from the file would mix two versions.
 """
 
 from __future__ import annotations
 
-import _signal  # pyright: ignore[reportMissingImports]  # of `signal`, which takes its time to compile
+import _signal  # pyright: ignore[reportMissingImports]
 import os
 
 
-def _end(*_: object) -> None:
+def _exit_on_signal(*_: object) -> None:
     os._exit(0)
 
 
 if __name__ == "__main__":
-    # First of all: the kernel drops a signal to a container's first process that has no handler for it yet. A Pod that
-    # is deleted just when it starts would stay until its grace period is over, and hold up its successor.
-    _signal.signal(15, _end)  # pyright: ignore[reportUnknownMemberType]
+    # The kernel drops a signal for PID 1 that has no handler, so a Pod that is deleted while it starts would stay for
+    # its whole grace period. Handle SIGTERM before any import that must be compiled, `signal` included.
+    _signal.signal(_signal.SIGTERM, _exit_on_signal)  # pyright: ignore[reportUnknownMemberType]
 
 import bz2  # noqa: E402
+import json  # noqa: E402
 import sys  # noqa: E402
 from importlib.machinery import ModuleSpec  # noqa: E402
+from typing import TYPE_CHECKING, Any  # noqa: E402
 
-TYPE_CHECKING = False  # `typing` alone takes a tenth of a second to compile
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-    from types import CodeType, ModuleType
-    from typing import Any
+    from types import ModuleType
 
-#: Each part in the bundle, and the top-level packages in it.
-PARTS = {"own.bz2": ("valkeyctl",), "libraries.bz2": ("urllib3", "valkey")}
+#: The zip entry with the modules: a JSON object from path to source, compressed with bzip2.
+MODULES_ENTRY = "modules.json.bz2"
 
 
-class Part:
-    """The sources of some packages, decompressed at the first import of one of them."""
+class MemoryImporter:
+    """A meta path finder and loader (see `importlib.abc`) for sources that are held in memory."""
 
-    def __init__(self, packed: bytes, origin: str) -> None:
-        self._packed = packed
-        self._origin = origin
-        self._sources: dict[str, bytes] | None = None
+    def __init__(self, sources: dict[str, str], archive: str) -> None:
+        """`sources` maps a path such as `valkey/client.py` to its source. `archive` is its prefix in tracebacks."""
+        self._sources = sources
+        self._archive = archive
 
-    def find_spec(
-        self, fullname: str, path: Sequence[str] | None = None, target: ModuleType | None = None
-    ) -> ModuleSpec | None:
-        """The import system asks for a module of these packages; None where there is none of that name."""
-        del path, target  # names alone decide
-        folder = fullname.replace(".", "/")
-        for file, is_package in ((f"{folder}/__init__.py", True), (f"{folder}.py", False)):
-            if file in self.sources():
-                # importlib.abc.Loader would be the base class; importing it costs more than all of this module.
-                loader: Any = self
-                spec = ModuleSpec(fullname, loader, origin=f"{self._origin}/{file}", is_package=is_package)
-                spec.has_location = True
-                return spec
-        return None
+    def find_spec(self, fullname: str, *_: object) -> ModuleSpec | None:
+        """Return the spec of a module, or None if the module is not in the bundle."""
+        path = self._path(fullname)
+        if path not in self._sources:
+            return None
+        loader: Any = self  # Not a subclass of importlib.abc.Loader, which imports much that the agent never uses.
+        spec = ModuleSpec(fullname, loader, origin=f"{self._archive}/{path}", is_package=path.endswith("/__init__.py"))
+        spec.has_location = True
+        return spec
 
     def create_module(self, spec: ModuleSpec) -> None:
-        """The import system's own kind of module does."""
+        """Return None, which selects the default module type."""
 
     def exec_module(self, module: ModuleType) -> None:
-        """Run a module's source in it."""
-        spec = module.__spec__
-        assert spec is not None  # noqa: S101 - the import system calls this with the specs of find_spec alone
-        code = self.get_code(spec.name)
-        exec(code, module.__dict__)  # noqa: S102 - what importing is
-
-    def get_code(self, fullname: str) -> CodeType:
-        """A module's code. `python -m` and runpy ask for it too."""
-        file = self._file(fullname)
-        return compile(self.sources()[file], f"{self._origin}/{file}", "exec", dont_inherit=True)
+        """Compile the module's source and run it."""
+        path = self._path(module.__name__)
+        code = compile(self._sources[path], f"{self._archive}/{path}", "exec", dont_inherit=True)
+        exec(code, module.__dict__)  # noqa: S102
 
     def get_source(self, fullname: str) -> str:
-        """A module's text: tracebacks show its lines."""
-        return self.sources()[self._file(fullname)].decode()
+        """Return the module's source, so that tracebacks can quote it."""
+        return self._sources[self._path(fullname)]
 
-    def is_package(self, fullname: str) -> bool:
-        """Whether a module is a package."""
-        return self._file(fullname).endswith("/__init__.py")
-
-    def sources(self) -> dict[str, bytes]:
-        """Path → source, of all modules of the part."""
-        if self._sources is None:
-            self._sources = dict(unpack(bz2.decompress(self._packed)))
-            self._packed = b""
-        return self._sources
-
-    def _file(self, fullname: str) -> str:
-        folder = fullname.replace(".", "/")
-        package = f"{folder}/__init__.py"
-        return package if package in self.sources() else f"{folder}.py"
-
-
-class Finder:
-    """Sends the import system to the part that has a package."""
-
-    def __init__(self, parts: dict[str, Part]) -> None:
-        self._parts = parts
-
-    def find_spec(
-        self, fullname: str, path: Sequence[str] | None = None, target: ModuleType | None = None
-    ) -> ModuleSpec | None:
-        """As `Part.find_spec`, for all parts."""
-        part = self._parts.get(fullname.partition(".")[0])
-        return None if part is None else part.find_spec(fullname, path, target)
-
-
-def unpack(data: bytes) -> Iterator[tuple[str, bytes]]:
-    """(path, source) of each file in a part: a line with the path, one with the length in bytes, and the source."""
-    at = 0
-    while at < len(data):
-        end = data.index(b"\n", at)
-        path, at = data[at:end].decode(), end + 1
-        end = data.index(b"\n", at)
-        size, at = int(data[at:end]), end + 1
-        yield path, data[at : at + size]
-        at += size
+    def _path(self, fullname: str) -> str:
+        stem = fullname.replace(".", "/")
+        package = f"{stem}/__init__.py"
+        return package if package in self._sources else f"{stem}.py"
 
 
 def install() -> None:
-    """Make the bundle's packages importable. They win over others of their names."""
+    """Read the bundle once and make its modules importable, ahead of any installed package of the same name."""
     archive = sys.path[0]
-    read = __loader__.get_data  # pyright: ignore[reportUnknownVariableType, reportAttributeAccessIssue, reportOptionalMemberAccess]
-    parts: dict[str, Part] = {}
-    for name, packages in PARTS.items():
-        part = Part(read(f"{archive}/{name}"), archive)
-        parts.update(dict.fromkeys(packages, part))
-    sys.meta_path.insert(0, Finder(parts))
+    zip_importer: Any = sys.modules[__name__].__loader__
+    sources = json.loads(bz2.decompress(zip_importer.get_data(f"{archive}/{MODULES_ENTRY}")))
+    importer: Any = MemoryImporter(sources, archive)
+    sys.meta_path.insert(0, importer)
 
 
 if __name__ == "__main__":

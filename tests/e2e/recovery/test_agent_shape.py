@@ -3,12 +3,9 @@
 import json
 import time
 from hashlib import sha256
-from pathlib import Path
 from typing import Any
 
 import pytest
-import urllib3
-import valkey
 
 from tests.e2e.conftest import Formed
 from tests.e2e.harness import inside, probe
@@ -132,8 +129,7 @@ def test_is_locked_down(formed: Formed, kube: Kube) -> None:
 
 
 def test_runs_the_same_bytes_that_any_other_machine_would_make(formed: Formed, kube: Kube) -> None:
-    libraries = {module.__name__: Path(str(module.__file__)).parent for module in (urllib3, valkey)}
-    made = build({"valkeyctl": sources() / "valkeyctl", **libraries})
+    made = build(sources() / "valkeyctl")
     script = "import hashlib; print(hashlib.sha256(open('/opt/agent/agent.pyz', 'rb').read()).hexdigest())"
     for pod in (PODS[0], PODS[5]):
         assert in_agent(kube, formed, pod, script).strip() == sha256(made.content).hexdigest()
