@@ -1,4 +1,4 @@
-"""The agent's log."""
+"""Tests of the agent's log formats and its suppression of repeated messages."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from valkeyctl.agent.logs import Log
 
 
-def test_a_line_an_event() -> None:
+def test_text_format() -> None:
     to = io.StringIO()
     Log(to=to).info("gate", "the server may start", waited_s=1.5)
     assert re.fullmatch(
@@ -19,7 +19,7 @@ def test_a_line_an_event() -> None:
     )
 
 
-def test_says_how_bad_it_is() -> None:
+def test_warnings_and_errors_show_their_level() -> None:
     to = io.StringIO()
     log = Log(to=to)
     log.warning("gate", "one")
@@ -27,32 +27,38 @@ def test_says_how_bad_it_is() -> None:
     assert [line.split(" ", 1)[1] for line in to.getvalue().splitlines()] == ["WARNING gate: one", "ERROR gate: two"]
 
 
-def test_what_repeats_is_told_once_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_repeated_message_is_logged_once_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
     to = io.StringIO()
     log = Log(to=to)
     now = 1000.0
     monkeypatch.setattr("valkeyctl.agent.logs.time.monotonic", lambda: now)
     for _ in range(130):
-        log.warning("clients", "can't be led")
+        log.warning("clients", "update failed")
         log.info("watch", "the server is ready")
         now += 1.0
-    assert to.getvalue().count("can't be led") == 3
-    log.info("clients", "are led")
-    log.warning("clients", "can't be led")
-    assert to.getvalue().count("can't be led") == 4, "after anything else it is news"
+    assert to.getvalue().count("update failed") == 3
+    log.info("clients", "updated")
+    log.warning("clients", "update failed")
+    assert to.getvalue().count("update failed") == 4, "a different message resets the suppression"
 
 
-def test_no_text_of_others_makes_a_line_of_its_own() -> None:
+def test_control_characters_are_escaped() -> None:
     to = io.StringIO()
     Log(to=to).info("watch", "one\nERROR two\x1b[0m", said="a\rb")
     assert to.getvalue().count("\n") == 1
     assert "one\\nERROR two\\x1b[0m [said=a\\rb]" in to.getvalue()
 
 
-def test_json_on_demand() -> None:
+def test_json_format() -> None:
     to = io.StringIO()
     Log(as_json=True, to=to).warning("gate", "ä\n", level="mine", waited_s=1.5, member=object)
     (line,) = to.getvalue().splitlines()
-    told = json.loads(line)
-    assert (told["level"], told["source"], told["text"], told["waited_s"]) == ("warning", "gate", "ä\n", 1.5)
-    assert told["time"].endswith("Z")
+    record = json.loads(line)
+    assert (record["level"], record["source"], record["text"], record["waited_s"]) == ("warning", "gate", "ä\n", 1.5)
+    assert record["time"].endswith("Z")
+
+
+def test_a_percent_sign_is_not_a_placeholder() -> None:
+    to = io.StringIO()
+    Log(to=to).info("config", "75% of %s")
+    assert to.getvalue().endswith("config: 75% of %s\n")
