@@ -62,7 +62,7 @@ class Body:
         self._trouble = ""
         self.watch = Watch(*environment.own_server, self.files.passwords, log, look)
 
-    def open(self, paths: dict[str, Callable[[http.Message], bytes]]) -> Web:
+    def open(self, paths: dict[str, Callable[[http.Request], http.Response]]) -> Web:
         """Listen on the agent's port: for probes, and for what else is asked under these paths. Raises OSError."""
         probes = {
             "/started": probe(self._started),

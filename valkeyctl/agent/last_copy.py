@@ -106,12 +106,12 @@ class LastCopy:
         if marked:
             self._mark(None)
 
-    def answer(self, asked: http.Message) -> bytes:
+    def answer(self, asked: http.Request) -> http.Response:
         """The same, for the kubelet: it asks by GET before it ends a server that hands over by itself."""
         if asked.method != "GET":
-            return http.response(405, b"ask by GET\n", {"Allow": "GET"})
+            return http.Response(405, b"ask by GET\n", {"Allow": "GET"})
         self.wait()
-        return http.response(200, b"the server may end\n")
+        return http.Response(200, b"the server may end\n")
 
     def _mark(self, text: str | None) -> bool:
         """Say at the own Pod that its server serves on, or (None) no more: else no replica would be led there."""

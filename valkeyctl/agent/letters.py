@@ -11,7 +11,7 @@ from valkeyctl.agent.environment import Environment
 from valkeyctl.dataplane.model import Member
 
 PATH = "/peer/tale"
-_FROM, _NONCE, _SIGNATURE = "Valkeyctl-From", "Valkeyctl-Nonce", "Valkeyctl-Signature"
+_FROM, _NONCE, _SIGNATURE = "valkeyctl-from", "valkeyctl-nonce", "valkeyctl-signature"
 _NONCE_LENGTHS = range(16, 65)
 _MOST_KEYS = 8
 """So many signatures of a letter are looked at."""
@@ -53,34 +53,34 @@ class Letters(Generic[Said]):
     path: str = PATH
     topic: str = ""
 
-    def question(self, to: Member, nonce: str, own: Said) -> bytes:
+    def question(self, to: Member, nonce: str, own: Said) -> http.Request:
         """Tell `to` the own tale and ask for its one. Raises NotOurs without a password."""
         body = own.encode()
         signed = self._sign("question", str(self.environment.member), str(to), nonce, body)
         headers = {_FROM: str(self.environment.member), _NONCE: nonce, _SIGNATURE: signed}
-        return http.request("POST", self.path, self.environment.host_of(to), headers, body)
+        return http.Request("POST", self.path, {"host": self.environment.host_of(to), **headers}, body)
 
-    def read_question(self, asked: http.Message) -> tuple[Said, str]:
+    def read_question(self, asked: http.Request) -> tuple[Said, str]:
         """The asker's tale, and the nonce that the answer is to be signed with. Raises NotOurs.
 
         It may be a letter of old, sent again by somebody: nothing may be done because of it, but to ask back.
         """
-        nonce = asked.headers.get(_NONCE.lower(), "")
+        nonce = asked.headers.get(_NONCE, "")
         if len(nonce) not in _NONCE_LENGTHS:
             raise NotOurs("no nonce")
-        sender = asked.headers.get(_FROM.lower(), "")
+        sender = asked.headers.get(_FROM, "")
         self._check("question", sender, str(self.environment.member), nonce, asked)
         return self._tale(asked.body, sender), nonce
 
-    def answer(self, to: Member, nonce: str, own: Said) -> bytes:
+    def answer(self, to: Member, nonce: str, own: Said) -> http.Response:
         """Answer a question. Raises NotOurs without a password."""
         body = own.encode()
         signed = self._sign("answer", str(self.environment.member), str(to), nonce, body)
-        return http.response(200, body, {_SIGNATURE: signed, "Content-Type": "application/json"})
+        return http.Response(200, body, {_SIGNATURE: signed, "Content-Type": "application/json"})
 
-    def read_answer(self, sender: Member, nonce: str, answered: http.Message) -> Said:
+    def read_answer(self, sender: Member, nonce: str, answered: http.Response) -> Said:
         """The tale of the member that was asked. Raises NotOurs."""
-        if answered.status != "200":
+        if answered.status != 200:
             raise NotOurs(f"answered {answered.status}")
         self._check("answer", str(sender), str(self.environment.member), nonce, answered)
         return self._tale(answered.body, str(sender))
@@ -103,8 +103,8 @@ class Letters(Generic[Said]):
             raise NotOurs("there is no password yet to sign with")
         return " ".join(signatures)
 
-    def _check(self, kind: str, sender: str, receiver: str, nonce: str, told: http.Message) -> None:
-        signed = told.headers.get(_SIGNATURE.lower(), "").split(" ")[:_MOST_KEYS]
+    def _check(self, kind: str, sender: str, receiver: str, nonce: str, told: http.Request | http.Response) -> None:
+        signed = told.headers.get(_SIGNATURE, "").split(" ")[:_MOST_KEYS]
         right = self._signatures(kind, sender, receiver, nonce, told.body)
         if not any(signing.same(one, other) for one in signed for other in right):
             raise NotOurs("not signed with this instance's key")

@@ -81,19 +81,19 @@ class Agent(Body):
         if state.serving:
             self.peers.read_table(state.nodes)
 
-    def _hear(self, asked: http.Message) -> bytes:
+    def _hear(self, asked: http.Request) -> http.Response:
         """Another agent tells its tale, and asks for ours."""
         if asked.method != "POST":
-            return http.response(405, b"tales are told by POST\n", {"Allow": "POST"})
+            return http.Response(405, b"tales are told by POST\n", {"Allow": "POST"})
         try:
             theirs, nonce = self.letters.read_question(asked)
         except NotOurs as error:
-            return http.response(403, f"{error}\n".encode())
+            return http.Response(403, f"{error}\n".encode())
         self.promotion.hint(theirs)
         try:
             own = self.telling.fresh_for(theirs)
         except (OSError, Unreadable) as error:
-            return http.response(503, f"there is nothing to tell: {error}\n".encode())
+            return http.Response(503, f"there is nothing to tell: {error}\n".encode())
         return self.letters.answer(theirs.member, nonce, self.gate.promise(own, theirs))
 
 

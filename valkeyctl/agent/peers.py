@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import select
 import socket
 import threading
 import time
@@ -88,7 +87,7 @@ class Peers(Generic[Said]):
         except NotOurs as error:
             self._log.warning("peers", str(error))
             return told
-        for member, answer in exchange(questions, timeout_s).items():
+        for member, answer in http.send_all(questions, timeout_s).items():
             try:
                 told[member] = self._letters.read_answer(member, nonce, answer)
             except NotOurs as error:
@@ -102,75 +101,6 @@ class Peers(Generic[Said]):
             self._strangers[member] = address
         if new:
             self._log.warning("peers", f"{member} isn't at {address} any more, or has another password: {why}")
-
-
-class _Talk:
-    """One question under way."""
-
-    def __init__(self, where: tuple[str, int], question: bytes) -> None:
-        self._socket = socket.socket(socket.AF_INET6 if ":" in where[0] else socket.AF_INET)
-        self._socket.settimeout(0)
-        self._unsent, self._received = question, b""
-        self.answer: http.Message | None = None
-        self._socket.connect_ex(where)
-
-    @property
-    def sending(self) -> bool:
-        return bool(self._unsent)
-
-    def fileno(self) -> int:
-        return self._socket.fileno()
-
-    def go_on(self) -> bool:
-        """Send or receive what is possible now; False when the talk is over. Raises OSError, http.Malformed."""
-        if self._unsent:
-            self._unsent = self._unsent[self._socket.send(self._unsent) :]
-            return True
-        part = self._socket.recv(1 << 16)
-        self._received += part
-        self.answer = http.parse(self._received, ended=not part)
-        return self.answer is None
-
-    def close(self) -> None:
-        self._socket.close()
-
-
-def exchange(
-    questions: Mapping[Member, tuple[tuple[str, int], bytes]], timeout_s: float
-) -> Mapping[Member, http.Message]:
-    """Put all questions (address and port, bytes) at once; the answers that came within the time."""
-    deadline = time.monotonic() + timeout_s
-    poll = select.poll()
-    talks: dict[int, tuple[Member, _Talk]] = {}
-    answers: dict[Member, http.Message] = {}
-
-    def end(number: int) -> None:
-        member, talk = talks.pop(number)
-        poll.unregister(number)
-        talk.close()
-        if talk.answer is not None:
-            answers[member] = talk.answer
-
-    try:
-        for member, (where, question) in questions.items():
-            talk = _Talk(where, question)
-            talks[talk.fileno()] = (member, talk)
-            poll.register(talk.fileno(), select.POLLOUT)
-        while talks and (left_s := deadline - time.monotonic()) > 0:
-            for number, _ in poll.poll(left_s * 1000):
-                talk = talks[number][1]
-                try:
-                    going_on = talk.go_on()
-                except (OSError, http.Malformed):
-                    going_on = False
-                if going_on:
-                    poll.modify(number, select.POLLOUT if talk.sending else select.POLLIN)
-                else:
-                    end(number)
-    finally:
-        for number in list(talks):
-            end(number)
-    return answers
 
 
 def _addresses(nodes: bytes, environment: Environment) -> dict[Member, str]:

@@ -1,131 +1,229 @@
-"""Messages of HTTP, and the agent's port."""
+"""Tests of the agent's HTTP server and client, and of their limits on connections, size and time."""
 
 from __future__ import annotations
 
+import contextlib
 import io
+import select
 import socket
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from http.client import HTTPConnection
 
 import pytest
 
-from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
-from valkeyctl.agent import http
+from valkeyctl.agent import web
+from valkeyctl.agent.http import MAX_MESSAGE_BYTES, Request, Response, send_all
 from valkeyctl.agent.logs import Log
 from valkeyctl.agent.web import Web, probe
 
-
-def test_reads_what_it_writes() -> None:
-    written = http.request("POST", "/peer/tale?x", "a-host", {"A-Header": "one: two"}, b"\r\n\r\nbody")
-    for end in range(len(written)):
-        assert http.parse(written[:end]) is None
-    read = http.parse(written)
-    assert read is not None
-    assert (read.method, read.path, read.headers["a-header"], read.body) == (
-        "POST",
-        "/peer/tale",
-        "one: two",
-        b"\r\n\r\nbody",
-    )
-    answer = http.parse(http.response(503, b"no"))
-    assert answer is not None
-    assert (answer.status, answer.body) == ("503", b"no")
+Address = tuple[str, int]
+WAIT_S = 20.0
+#: Within the limits of the standard library (100 headers of 64 KiB), but over ours.
+OVERSIZED_HEADERS = (b"X: " + b"x" * 60_000 + b"\r\n") * 20
 
 
-@pytest.mark.parametrize(
-    "received",
-    [
-        b"GET /\r\n\r\n",
-        b"GET / HTTP/1.1\r\nContent-Length: -1\r\n\r\n",
-        b"GET / HTTP/1.1\r\nContent-Length: 1e3\r\n\r\n",
-        b"GET / HTTP/1.1\r\nContent-Length: 99999999\r\n\r\n",
-        "GET / HTTP/1.1\r\nContent-Length: ²\r\n\r\n".encode("latin-1"),
-        b"GET / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n",
-        b"x" * (http.LARGEST + 1),
-    ],
-)
-def test_refuses_what_is_no_message(received: bytes) -> None:
-    with pytest.raises(http.Malformed):
-        http.parse(received)
-
-
-@pytest.mark.parametrize("received", [b"", b"GET / HT", b"GET / HTTP/1.1\r\nContent-Length: 3\r\n\r\nab"])
-def test_a_message_that_breaks_off_is_none(received: bytes) -> None:
-    assert http.parse(received) is None
-    with pytest.raises(http.Malformed):
-        http.parse(received, ended=True)
-
-
-class Served:
-    """A web with one probe that a test can turn, and one path that fails."""
+class Server:
+    """A running server with a probe, an echo route, a route that raises and a route that blocks."""
 
     def __init__(self) -> None:
-        self.good = True
+        self.ready = True
         self.log = io.StringIO()
         self.stopping = threading.Event()
+        self.unblock = threading.Event()
         self.beats = 0
-
-        def fails(_: http.Message) -> bytes:
-            raise KeyError("a fault")
-
-        paths = {"/ready": probe(lambda: (self.good, "it is so")), "/fails": fails}
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.port = int(free.getsockname()[1])
-        web = Web("127.0.0.1", self.port, paths, Log(to=self.log))
-        self.thread = threading.Thread(target=web.run, args=(self.stopping, self._beat))
+        routes = {
+            "/ready": probe(lambda: (self.ready, "the reason")),
+            "/echo": lambda request: Response(200, request.body, {"Echo": request.headers["a-header"]}),
+            "/raises": lambda request: Response(200, request.headers["missing"].encode()),
+            "/blocks": lambda _: Response(200 if self.unblock.wait(WAIT_S) else 500, b""),
+        }
+        server = Web("127.0.0.1", 0, routes, Log(to=self.log))
+        self.address: Address = server.socket.getsockname()
+        self.thread = threading.Thread(target=server.run, args=(self.stopping, self._beat))
         self.thread.start()
 
     def _beat(self) -> None:
         self.beats += 1
 
-    def ask(self, method: str, path: str) -> tuple[int, str]:
-        connection = HTTPConnection("127.0.0.1", self.port, timeout=10)
-        try:
+    def request(self, method: str, path: str) -> tuple[int, str]:
+        with contextlib.closing(HTTPConnection(*self.address, timeout=WAIT_S)) as connection:
             connection.request(method, path)
-            answer = connection.getresponse()
-            return answer.status, answer.read().decode()
-        finally:
-            connection.close()
+            response = connection.getresponse()
+            return response.status, response.read().decode()
+
+    def connect(self, data: bytes = b"") -> socket.socket:
+        client = socket.create_connection(self.address, timeout=WAIT_S)
+        with contextlib.suppress(ConnectionError):
+            client.sendall(data)
+        return client
 
 
 @pytest.fixture
-def served() -> Iterator[Served]:
-    made = Served()
-    yield made
-    made.stopping.set()
-    made.thread.join(10)
-    assert not made.thread.is_alive()
+def server() -> Iterator[Server]:
+    running = Server()
+    yield running
+    running.stopping.set()
+    running.thread.join(WAIT_S)
+    assert not running.thread.is_alive()
 
 
-def test_probes(served: Served) -> None:
-    assert served.ask("GET", "/ready") == (200, "it is so\n")
-    served.good = False
-    assert served.ask("GET", "/ready") == (503, "it is so\n")
-    assert served.ask("POST", "/ready")[0] == 405
-    assert served.ask("GET", "/other")[0] == 404
-    assert served.beats > 0
+@contextlib.contextmanager
+def fake_peer(respond: Callable[[socket.socket], object]) -> Iterator[Address]:
+    """Accept one connection, call `respond` after the request's headers have arrived, and close the connection."""
+
+    def serve() -> None:
+        with contextlib.suppress(OSError), listener.accept()[0] as connection:
+            connection.recv(1 << 16)
+            respond(connection)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(WAIT_S)
+        thread = threading.Thread(target=serve)
+        thread.start()
+        yield listener.getsockname()
+        thread.join()
 
 
-def test_one_request_that_fails_is_told_and_hurts_no_other(served: Served) -> None:
-    assert served.ask("GET", "/fails")[0] == 500
-    assert "a request for /fails failed: KeyError" in served.log.getvalue()
-    assert served.ask("GET", "/ready")[0] == 200
+def is_readable(connection: socket.socket, timeout_s: float) -> bool:
+    return bool(select.select([connection], [], [], timeout_s)[0])
 
 
-def test_a_client_that_says_nothing_keeps_nobody_waiting(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("valkeyctl.agent.web.PATIENCE_S", LONG_WAIT_S)
-    with socket.create_connection(("127.0.0.1", served.port)):
-        assert served.ask("GET", "/ready")[0] == 200
+def drip(connection: socket.socket) -> bool:
+    """Send a byte every 2 ms, for 10 s or more. Return whether the other side closed the connection before the end."""
+    with contextlib.suppress(ConnectionError):
+        for _ in range(5000):
+            connection.sendall(b"x")
+            if is_readable(connection, 0.002):
+                return connection.recv(1) == b""
+        return False
+    return True
 
 
-def test_an_idle_connection_is_closed(served: Served) -> None:
-    with socket.create_connection(("127.0.0.1", served.port), timeout=TIMEOUT_S) as silent:
-        assert silent.recv(1) == b""
+def receive(connection: socket.socket) -> bytes:
+    """Return the first bytes of the response, or b"" if the connection was closed without one."""
+    try:
+        return connection.recv(1000)
+    except ConnectionResetError:
+        return b""
 
 
-def test_nonsense_is_answered_as_such(served: Served) -> None:
-    with socket.create_connection(("127.0.0.1", served.port)) as client:
-        client.sendall(b"hello\r\n\r\n")
-        client.settimeout(10)
-        assert client.recv(1000).startswith(b"HTTP/1.1 400 ")
+def test_probes(server: Server) -> None:
+    assert server.request("GET", "/ready?query") == (200, "the reason\n")
+    assert server.request("HEAD", "/ready") == (200, "")
+    server.ready = False
+    assert server.request("GET", "/ready") == (503, "the reason\n")
+    assert server.request("POST", "/ready")[0] == 405
+    assert server.request("GET", "/other")[0] == 404
+    assert server.beats > 0
+
+
+def test_a_route_that_raises_is_logged_and_the_server_continues(server: Server) -> None:
+    assert server.request("GET", "/raises")[0] == 500
+    assert "/raises failed: KeyError" in server.log.getvalue()
+    assert server.request("GET", "/ready")[0] == 200
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        b"hello\r\n\r\n",
+        b"GET /ready HTTP/1.1\r\nContent-Length: -1\r\n\r\n",
+        b"GET /ready HTTP/1.1\r\nContent-Length: 1e3\r\n\r\n",
+        b"GET /ready HTTP/1.1\r\nContent-Length: \xb2\r\n\r\n",
+        b"GET /ready HTTP/1.1\r\nContent-Length: 99999999\r\n\r\n",
+        b"GET /ready HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n",
+    ],
+)
+def test_a_malformed_request_is_rejected(server: Server, data: bytes) -> None:
+    with server.connect(data) as client:
+        assert receive(client).startswith(b"HTTP/1.1 400 ")
+
+
+def test_a_truncated_body_is_rejected(server: Server) -> None:
+    with server.connect(b"GET /ready HTTP/1.1\r\nContent-Length: 3\r\n\r\nab") as client:
+        client.shutdown(socket.SHUT_WR)
+        assert receive(client).startswith(b"HTTP/1.1 400 ")
+
+
+def test_the_size_limit_includes_the_headers(server: Server) -> None:
+    with server.connect(b"GET /ready HTTP/1.1\r\n" + OVERSIZED_HEADERS + b"\r\n") as client:
+        assert receive(client) == b""
+
+
+def test_a_silent_client_is_dropped_and_delays_no_other(server: Server) -> None:
+    with server.connect() as silent:
+        assert server.request("GET", "/ready")[0] == 200
+        assert not is_readable(silent, 0)
+        assert receive(silent) == b""
+
+
+@pytest.mark.parametrize(
+    "start",
+    [b"GET /", b"GET /ready HTTP/1.1\r\nX: ", b"POST /echo HTTP/1.1\r\nContent-Length: 100000\r\n\r\n"],
+    ids=["request line", "header", "body"],
+)
+def test_a_slow_client_is_dropped_at_the_deadline(
+    server: Server, monkeypatch: pytest.MonkeyPatch, start: bytes
+) -> None:
+    monkeypatch.setattr(web, "TIMEOUT_S", 0.5)
+    with server.connect(start) as client:
+        assert drip(client)
+
+
+def test_a_route_may_take_longer_than_the_deadline(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(web, "TIMEOUT_S", 1.0)
+    threading.Timer(1.5, server.unblock.set).start()
+    assert server.request("GET", "/blocks")[0] == 200
+
+
+def test_connections_over_the_limit_wait_for_a_free_one(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(web, "TIMEOUT_S", WAIT_S)
+    with contextlib.ExitStack() as stack:
+        idle = [stack.enter_context(server.connect()) for _ in range(web.MAX_CONNECTIONS)]
+        waiting = stack.enter_context(server.connect(b"GET /ready HTTP/1.1\r\n\r\n"))
+        assert not is_readable(waiting, 1.0)
+        idle[0].close()
+        assert receive(waiting).startswith(b"HTTP/1.1 200 ")
+
+
+def test_the_client_returns_the_responses_that_arrive_in_time(server: Server) -> None:
+    echo = Request("POST", "/echo", {"a-header": "one: two"}, b"\r\n\r\nbody")
+    with socket.create_server(("127.0.0.1", 0)) as silent, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        addresses = {"silent": silent.getsockname(), "refused": closed.getsockname(), "up": server.address}
+        responses = send_all({name: (address, echo) for name, address in addresses.items()}, 2.0)
+    assert list(responses) == ["up"]
+    assert (responses["up"].status, responses["up"].body) == (200, echo.body)
+    assert responses["up"].headers["echo"] == "one: two"
+
+
+@pytest.mark.parametrize(
+    "start", [b"HTTP/1.1 200 OK\r\nX: ", b"HTTP/1.1 200 OK\r\nContent-Length: 100000\r\n\r\n"], ids=["header", "body"]
+)
+def test_the_client_gives_up_on_a_slow_peer_at_the_deadline(start: bytes) -> None:
+    dropped: list[bool] = []
+
+    def respond(connection: socket.socket) -> None:
+        connection.sendall(start)
+        dropped.append(drip(connection))
+
+    with fake_peer(respond) as address:
+        assert send_all({"peer": (address, Request("GET", "/"))}, 1.0) == {}
+    assert dropped == [True]
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        b"-ERR not HTTP\r\n",
+        b"HTTP/1.1 200 OK\r\n",
+        b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nab",
+        b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % (MAX_MESSAGE_BYTES << 30),
+        b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n" + OVERSIZED_HEADERS + b"\r\n",
+    ],
+    ids=["not HTTP", "truncated headers", "truncated body", "large body", "large headers"],
+)
+def test_the_client_discards_an_invalid_response(data: bytes) -> None:
+    with fake_peer(lambda connection: connection.sendall(data)) as address:
+        assert send_all({"peer": (address, Request("GET", "/"))}, WAIT_S) == {}

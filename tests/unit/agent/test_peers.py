@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import threading
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 
 import pytest
 
@@ -31,22 +32,16 @@ def letters_of(member: Member, *passwords: bytes, instance: str = "t") -> Letter
     return Letters(place(member, "127.0.0.1", instance), lambda: passwords, Tale.decode)
 
 
-def asked(question: bytes) -> http.Message:
-    read = http.parse(question)
-    assert read is not None
-    return read
-
-
 NONCE = signing.new_nonce()
 
 
 def test_a_question_and_its_answer() -> None:
     one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
     question = one.question(OTHER, NONCE, Tale(ONE, held=True))
-    assert b"secret" not in question
-    tale, nonce = other.read_question(asked(question))
+    assert "secret" not in repr(question)
+    tale, nonce = other.read_question(question)
     assert (tale, nonce) == (Tale(ONE, held=True), NONCE)
-    answer = asked(other.answer(ONE, nonce, Tale(OTHER, server=Server.UP)))
+    answer = other.answer(ONE, nonce, Tale(OTHER, server=Server.UP))
     assert one.read_answer(OTHER, NONCE, answer) == Tale(OTHER, server=Server.UP)
 
 
@@ -55,11 +50,11 @@ def test_while_a_password_changes_all_understand_one_another() -> None:
     ahead, behind = letters_of(ONE, b"new", b"old"), letters_of(OTHER, b"old")
     for one, other in ((ahead, behind), (behind, ahead)):
         me, them = one.environment.member, other.environment.member
-        assert other.read_question(asked(one.question(them, NONCE, Tale(me))))[0].member == me
-        assert one.read_answer(them, NONCE, asked(other.answer(me, NONCE, Tale(them)))).member == them
+        assert other.read_question(one.question(them, NONCE, Tale(me)))[0].member == me
+        assert one.read_answer(them, NONCE, other.answer(me, NONCE, Tale(them))).member == them
     done = letters_of(ONE, b"new")
     with pytest.raises(NotOurs):
-        behind.read_question(asked(done.question(OTHER, NONCE, Tale(ONE))))
+        behind.read_question(done.question(OTHER, NONCE, Tale(ONE)))
 
 
 @pytest.mark.parametrize(
@@ -70,29 +65,29 @@ def test_while_a_password_changes_all_understand_one_another() -> None:
 def test_nobody_else_is_believed(stranger: Letters) -> None:
     other = letters_of(OTHER, b"secret")
     with pytest.raises(NotOurs, match="not signed"):
-        other.read_question(asked(stranger.question(OTHER, NONCE, Tale(ONE))))
+        other.read_question(stranger.question(OTHER, NONCE, Tale(ONE)))
 
 
 def test_a_letter_to_another_member_is_not_ours() -> None:
     one, third = letters_of(ONE, b"secret"), letters_of(THIRD, b"secret")
     with pytest.raises(NotOurs, match="not signed"):
-        third.read_question(asked(one.question(OTHER, NONCE, Tale(ONE))))
+        third.read_question(one.question(OTHER, NONCE, Tale(ONE)))
 
 
 @pytest.mark.parametrize(
     "changed",
     [
-        lambda m: http.Message(m.start, m.headers, m.body.replace(b'"held":false', b'"held":true')),
-        lambda m: http.Message(m.start, {**m.headers, "valkeyctl-nonce": signing.new_nonce()}, m.body),
-        lambda m: http.Message(m.start, {**m.headers, "valkeyctl-from": str(THIRD)}, m.body),
-        lambda m: http.Message(m.start, {**m.headers, "valkeyctl-signature": ""}, m.body),
-        lambda m: http.Message(m.start, {**m.headers, "valkeyctl-signature": "ä"}, m.body),
-        lambda m: http.Message(m.start, {}, m.body),
+        lambda m: replace(m, body=m.body.replace(b'"held":false', b'"held":true')),
+        lambda m: replace(m, headers={**m.headers, "valkeyctl-nonce": signing.new_nonce()}),
+        lambda m: replace(m, headers={**m.headers, "valkeyctl-from": str(THIRD)}),
+        lambda m: replace(m, headers={**m.headers, "valkeyctl-signature": ""}),
+        lambda m: replace(m, headers={**m.headers, "valkeyctl-signature": "ä"}),
+        lambda m: replace(m, headers={}),
     ],
 )
-def test_a_changed_question_is_refused(changed: Callable[[http.Message], http.Message]) -> None:
+def test_a_changed_question_is_refused(changed: Callable[[http.Request], http.Request]) -> None:
     one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
-    question = asked(one.question(OTHER, NONCE, Tale(ONE)))
+    question = one.question(OTHER, NONCE, Tale(ONE))
     other.read_question(question)
     with pytest.raises(NotOurs):
         other.read_question(changed(question))
@@ -100,7 +95,7 @@ def test_a_changed_question_is_refused(changed: Callable[[http.Message], http.Me
 
 def test_an_answer_of_old_is_refused() -> None:
     one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
-    old = asked(other.answer(ONE, NONCE, Tale(OTHER, held=True)))
+    old = other.answer(ONE, NONCE, Tale(OTHER, held=True))
     assert one.read_answer(OTHER, NONCE, old).held
     with pytest.raises(NotOurs):
         one.read_answer(OTHER, signing.new_nonce(), old)
@@ -108,8 +103,8 @@ def test_an_answer_of_old_is_refused() -> None:
 
 def test_a_question_is_no_answer() -> None:
     one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
-    question = asked(one.question(OTHER, NONCE, Tale(ONE)))
-    reflected = http.Message(("HTTP/1.1", "200", "OK"), question.headers, question.body)
+    question = one.question(OTHER, NONCE, Tale(ONE))
+    reflected = http.Response(200, question.body, question.headers)
     with pytest.raises(NotOurs):
         other.read_answer(ONE, NONCE, reflected)
 
@@ -117,7 +112,7 @@ def test_a_question_is_no_answer() -> None:
 def test_nobody_tells_for_another() -> None:
     one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
     with pytest.raises(NotOurs, match="another member"):
-        one.read_answer(OTHER, NONCE, asked(other.answer(ONE, NONCE, Tale(THIRD))))
+        one.read_answer(OTHER, NONCE, other.answer(ONE, NONCE, Tale(THIRD)))
 
 
 def test_without_a_password_nothing_is_signed() -> None:
@@ -135,11 +130,11 @@ class Answering:
         self.thread = threading.Thread(target=web.run, args=(self.stopping, lambda: None))
         self.thread.start()
 
-    def _answer(self, question: http.Message) -> bytes:
+    def _answer(self, question: http.Request) -> http.Response:
         try:
             theirs, nonce = self._letters.read_question(question)
         except NotOurs:
-            return http.response(403, b"no")
+            return http.Response(403, b"no")
         return self._letters.answer(theirs.member, nonce, self._tale)
 
 

@@ -188,16 +188,16 @@ class DatasetAgent(Body):
         if self._clients is not None:
             self._clients.handed_over()
 
-    def _hear(self, asked: http.Message) -> bytes:
+    def _hear(self, asked: http.Request) -> http.Response:
         """Another agent tells its tale, and asks for ours."""
         if asked.method != "POST":
-            return http.response(405, b"tales are told by POST\n", {"Allow": "POST"})
+            return http.Response(405, b"tales are told by POST\n", {"Allow": "POST"})
         try:
             theirs, nonce = self.letters.read_question(asked)
         except NotOurs as error:
-            return http.response(403, f"{error}\n".encode())
+            return http.Response(403, f"{error}\n".encode())
         try:
             own = self.telling.fresh()
         except (OSError, Unreadable) as error:
-            return http.response(503, f"there is nothing to tell: {error}\n".encode())
+            return http.Response(503, f"there is nothing to tell: {error}\n".encode())
         return self.letters.answer(theirs.member, nonce, own)

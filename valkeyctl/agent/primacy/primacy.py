@@ -130,7 +130,7 @@ class Primacy:
     # --- for the other parts of the agent ----------------------------------------------------------------------------
 
     @property
-    def paths(self) -> Mapping[str, Callable[[http.Message], bytes]]:
+    def paths(self) -> Mapping[str, Callable[[http.Request], http.Response]]:
         """What the agent's port answers for this part, by path."""
         return {PATH: self._hear}
 
@@ -252,14 +252,14 @@ class Primacy:
         assert self._asked_as is not None  # noqa: S101 - `ask` has just set it
         return self._asked_as
 
-    def _hear(self, asked: http.Message) -> bytes:
+    def _hear(self, asked: http.Request) -> http.Response:
         """Another arbiter gives its word, and asks for ours, and perhaps for a promise."""
         if asked.method != "POST":
-            return http.response(405, b"arbiters ask by POST\n", {"Allow": "POST"})
+            return http.Response(405, b"arbiters ask by POST\n", {"Allow": "POST"})
         try:
             theirs, nonce = self._letters.read_question(asked)
         except NotOurs as error:
-            return http.response(403, f"{error}\n".encode())
+            return http.Response(403, f"{error}\n".encode())
         return self._letters.answer(theirs.member, nonce, self._arbiter.hear(theirs))
 
     def _connected(self, connect: Callable[[], Link], member: Member) -> Link:
