@@ -13,7 +13,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from valkeyctl.agent import resp
+from valkeyctl.agent import client
 from valkeyctl.agent.dataset.deciding import StartAs
 from valkeyctl.agent.dataset.state import DATASET_LOOK
 from valkeyctl.agent.dataset.tale import DatasetTale
@@ -104,7 +104,7 @@ def main() -> None:
         duration_s=int(os.environ["VALKEY_AUTOMATIC_FAILOVER"]),
         watch=watch,
         held=lambda: not gate.permitted,
-        connect=lambda: resp.connected(place.address, place.client_port, (password,), 1.0),
+        connect=lambda: client.connected(place.address, place.client_port, (password,), 1.0),
         passwords=lambda: (password,),
         addresses=lambda: agents,
         endpoint_of=endpoint_of,

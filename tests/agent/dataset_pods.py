@@ -20,7 +20,7 @@ import valkey
 from tests.agent.pods import CHECKOUT, NAMESPACE, PASSWORD, Pod, Pods, eventually
 from tests.dataplane.servers import PORT, new_address
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent.resp import Link, connected
+from valkeyctl.agent.client import Link, connected
 from valkeyctl.agent.rights import Rule, dataset_rules
 from valkeyctl.dataplane import Member
 from valkeyctl.dataplane.replication.converge import converge

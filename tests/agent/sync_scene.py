@@ -20,10 +20,10 @@ from components.config_files import config_data
 from tests.dataplane.servers import PORT, binary, new_address
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent import render
+from valkeyctl.agent.client import connected
 from valkeyctl.agent.config_sync import ConfigSync
 from valkeyctl.agent.environment import Environment
 from valkeyctl.agent.logs import Log
-from valkeyctl.agent.resp import connected
 from valkeyctl.agent.rotation import Pace
 from valkeyctl.agent.runtime import Runtime
 from valkeyctl.agent.settings_live import read_directives

@@ -6,7 +6,7 @@ import pytest
 
 from tests.dataplane.datasets import FIRST, SECOND, Dataset, spec_of
 from tests.dataplane.servers import LINES, PORT
-from valkeyctl.agent.resp import Link
+from valkeyctl.agent.client import Link
 from valkeyctl.agent.strayed import copy_anew
 
 

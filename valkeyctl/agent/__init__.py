@@ -1,6 +1,4 @@
-"""What runs beside the server in each Pod: it lets the server start, tells how it is, heals, and keeps it as declared.
+"""The sidecar in each Pod: it gates the server's start, reports its status, and repairs faults and config drift.
 
-Whatever is needed until the server serves is light: the standard library, modules of this package, and those of the
-others that import nothing heavy. valkey-py, urllib3 and what speaks to the API server follow once the server runs (ADR
-0051).
+The Kubernetes client and the planners are imported only after the server has started (ADR 0051).
 """

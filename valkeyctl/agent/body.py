@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import cached_property
 from typing import TYPE_CHECKING, Protocol
 
-from valkeyctl.agent import http, resp
+from valkeyctl.agent import client, http
 from valkeyctl.agent.environment import Environment
 from valkeyctl.agent.leftovers import Leftovers
 from valkeyctl.agent.logs import Log
@@ -128,13 +128,13 @@ class Body:
         writes = self.watch.state.facts.get("aof_enabled")
         return writes is not None and self.files.wants_other_file(log=writes != "0")
 
-    def own_server(self) -> resp.Link:
+    def own_server(self) -> client.Link:
         """A signed-in connection to the own server. Raises OSError."""
-        return resp.connected(*self.environment.own_server, self.files.passwords(), ANSWER_S)
+        return client.connected(*self.environment.own_server, self.files.passwords(), ANSWER_S)
 
-    def server_at(self, address: str, port: int) -> resp.Link:
+    def server_at(self, address: str, port: int) -> client.Link:
         """A signed-in connection to another server of the instance. Raises OSError."""
-        return resp.connected(address, port, self.files.passwords(), ANSWER_S, secure=secure(self.environment))
+        return client.connected(address, port, self.files.passwords(), ANSWER_S, secure=secure(self.environment))
 
     def disk_trouble(self, state: ServerState) -> str:
         """Why the own server, as it was seen, refuses writes because of its disk; "" where it doesn't."""

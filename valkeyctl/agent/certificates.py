@@ -8,8 +8,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import TypeAlias
 
+from valkeyctl.agent.client import ErrorReply, Link
 from valkeyctl.agent.mounts import read_together
-from valkeyctl.agent.resp import ErrorReply, Link
 from valkeyctl.agent.settings_live import Refused
 from valkeyctl.dataplane.settings import pairs_of
 

@@ -19,8 +19,8 @@ from typing import Any
 
 from valkeyctl.agent import acl, render
 from valkeyctl.agent.certificates import Certificates
+from valkeyctl.agent.client import ErrorReply, Link, Nonsense, connected
 from valkeyctl.agent.kept import DEFAULTS, LIVE, MEMORY, NEWER, Kept, Passwords
-from valkeyctl.agent.resp import ErrorReply, Link, Nonsense, connected
 from valkeyctl.agent.rotation import Pace, Rotation
 from valkeyctl.agent.runtime import Runtime
 from valkeyctl.agent.secure import secure

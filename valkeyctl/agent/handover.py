@@ -11,10 +11,10 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
+from valkeyctl.agent.client import ErrorReply, Link, Nonsense
 from valkeyctl.agent.door import Door
 from valkeyctl.agent.logs import Log
 from valkeyctl.agent.no_failover import must_not_take_over
-from valkeyctl.agent.resp import ErrorReply, Link, Nonsense
 from valkeyctl.agent.state import ServerState
 from valkeyctl.agent.watch import Watch
 from valkeyctl.dataplane.election import see_through

@@ -6,7 +6,7 @@ CLUSTER FAILOVER, so whoever is about to send that asks here first.
 
 from __future__ import annotations
 
-from valkeyctl.agent.resp import Link
+from valkeyctl.agent.client import Link
 
 SETTING = "cluster-replica-no-failover"
 

@@ -6,12 +6,12 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 
+from valkeyctl.agent.client import ErrorReply, Link, Nonsense
 from valkeyctl.agent.guard import Rules
 from valkeyctl.agent.lately import Lately, loads
 from valkeyctl.agent.logs import Log
 from valkeyctl.agent.no_failover import must_not_take_over
 from valkeyctl.agent.peers import Peers
-from valkeyctl.agent.resp import ErrorReply, Link, Nonsense
 from valkeyctl.agent.stand_in import How, Promote, Stay, stand_in
 from valkeyctl.agent.state import ServerState
 from valkeyctl.agent.tale import Tale

@@ -5,9 +5,9 @@ from __future__ import annotations
 import socket
 from typing import TYPE_CHECKING
 
+from valkeyctl.agent.client import Secure
 from valkeyctl.agent.environment import Environment
 from valkeyctl.agent.mounts import read_together
-from valkeyctl.agent.resp import Secure
 
 if TYPE_CHECKING:
     from valkeyctl.dataplane.tls import Certificates

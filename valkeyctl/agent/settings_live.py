@@ -7,7 +7,7 @@ import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
-from valkeyctl.agent.resp import ErrorReply, Link, fields_of
+from valkeyctl.agent.client import ErrorReply, Link, fields_of
 from valkeyctl.dataplane.settings import BUFFERS, differing, pairs_of
 
 MAXMEMORY = "maxmemory"

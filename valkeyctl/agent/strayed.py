@@ -6,7 +6,7 @@ takes over and they go live.
 
 from __future__ import annotations
 
-from valkeyctl.agent.resp import ErrorReply, Link, fields_of
+from valkeyctl.agent.client import ErrorReply, Link, fields_of
 
 READ_ONLY = "replica-read-only"
 

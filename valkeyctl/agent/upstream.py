@@ -17,10 +17,10 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 
+from valkeyctl.agent.client import Link, Nonsense
 from valkeyctl.agent.disk import node_table
 from valkeyctl.agent.kept import Kept
 from valkeyctl.agent.logs import Log
-from valkeyctl.agent.resp import Link, Nonsense
 from valkeyctl.agent.state import ServerState
 from valkeyctl.agent.watch import Watch
 

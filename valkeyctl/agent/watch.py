@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
+from valkeyctl.agent.client import Command, ErrorReply, Link, Nonsense, Reply, connected
 from valkeyctl.agent.logs import Log
-from valkeyctl.agent.resp import Command, ErrorReply, Link, Nonsense, Reply, connected
 from valkeyctl.agent.state import Phase, ServerState
 from valkeyctl.dataplane import wire
 

@@ -1,8 +1,8 @@
 """The data plane: observe, plan (pure) and apply changes to Valkey. Uses only the standard library and valkey-py.
 
 The names below are imported on first use, because the agent needs the model before the server starts and should not
-wait for valkey-py then (ADR 0051). The functions `apply`, `converge`, `observe`, `plan` and `report` are not among
-them: import each from the module of the same name.
+wait for the planners then (ADR 0051). The functions `apply`, `converge`, `observe`, `plan` and `report` are not
+among them: import each from the module of the same name.
 """
 
 from __future__ import annotations

@@ -51,8 +51,8 @@ class Dialer(Protocol):
         ...
 
 
-class _OverSocket(Connection):
-    """A connection on top of a stream that somebody else opens; valkey-py only speaks on it."""
+class SocketConnection(Connection):
+    """A valkey-py connection over the socket that `open_socket` returns."""
 
     def __init__(self, *, open_socket: Callable[[], socket.socket], **options: object) -> None:
         super().__init__(**options)  # pyright: ignore[reportArgumentType]  # valkey-py types none of its options
@@ -92,7 +92,7 @@ def client_over(
             raise
 
     pool = ConnectionPool(
-        connection_class=_OverSocket,
+        connection_class=SocketConnection,
         open_socket=opened,
         host=endpoint.address,
         port=endpoint.port,

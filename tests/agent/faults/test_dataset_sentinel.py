@@ -11,7 +11,7 @@ from tests.agent.pods import NAMESPACE
 from tests.core import core_on
 from tests.dataplane.datasets import Writer
 from tests.dataplane.servers import PORT
-from valkeyctl.agent.resp import ErrorReply, Link
+from valkeyctl.agent.client import ErrorReply, Link
 from valkeyctl.dataplane import Member
 from valkeyctl.dataplane.sentinel.rights import SENTINEL
 from valkeyctl.kube.status import mark_destroying

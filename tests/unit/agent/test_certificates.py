@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from valkeyctl.agent.certificates import Certificates
+from valkeyctl.agent.client import Link
 from valkeyctl.agent.mounts import Swapped, read_together
-from valkeyctl.agent.resp import Link
 from valkeyctl.agent.settings_live import Refused
 
 

@@ -8,10 +8,10 @@ import pytest
 
 from tests.unit.agent.places import PlayedWatch, eventually
 from tests.unit.agent.servers import Scripted
+from valkeyctl.agent.client import Link
 from valkeyctl.agent.handover import Copy, Handover
 from valkeyctl.agent.logs import Log
 from valkeyctl.agent.no_failover import must_not_take_over
-from valkeyctl.agent.resp import Link
 from valkeyctl.agent.state import Phase
 
 YES = b"*2\r\n$27\r\ncluster-replica-no-failover\r\n$3\r\nyes\r\n"

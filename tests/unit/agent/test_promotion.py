@@ -21,10 +21,10 @@ from tests.unit.agent.places import (
     replica_tale,
 )
 from tests.unit.agent.servers import Scripted
+from valkeyctl.agent.client import Link
 from valkeyctl.agent.guard import Rules
 from valkeyctl.agent.logs import Log
 from valkeyctl.agent.promotion import Promotion
-from valkeyctl.agent.resp import Link
 from valkeyctl.agent.state import Phase
 from valkeyctl.agent.tale import Owner, Server, Tale
 from valkeyctl.dataplane.model import Member

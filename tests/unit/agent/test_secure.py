@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from tests.certificates import Authority
+from valkeyctl.agent.client import Link
 from valkeyctl.agent.environment import Environment
-from valkeyctl.agent.resp import Link
 from valkeyctl.agent.secure import certificates, secure
 from valkeyctl.dataplane.model import Member
 

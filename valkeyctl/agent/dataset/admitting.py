@@ -7,9 +7,9 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from valkeyctl.agent import admission, render
+from valkeyctl.agent.client import ErrorReply, Link, Nonsense
 from valkeyctl.agent.environment import Environment
 from valkeyctl.agent.logs import Log
-from valkeyctl.agent.resp import ErrorReply, Link, Nonsense
 
 LOOK_S = 5.0
 

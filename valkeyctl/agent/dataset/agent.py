@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent import http, letters, resp
+from valkeyctl.agent import client, http, letters
 from valkeyctl.agent.body import PART_BEAT_S, Body
 from valkeyctl.agent.dataset.admitting import Admitting
 from valkeyctl.agent.dataset.by_lease import make_primacy
@@ -169,7 +169,7 @@ class DatasetAgent(Body):
     def _is_member(self, host: str) -> bool:
         return self.known.member_at(host) is not None
 
-    def _server_of(self, member: Member) -> resp.Link:
+    def _server_of(self, member: Member) -> client.Link:
         address = self.peers.addresses().get(member)
         if address is None:
             raise ConnectionError(f"nobody knows where {member} is")

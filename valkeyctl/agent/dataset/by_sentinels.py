@@ -14,6 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from valkeyctl.agent.admission import with_former
+from valkeyctl.agent.client import Command, ErrorReply, Link, Nonsense
 from valkeyctl.agent.dataset import council
 from valkeyctl.agent.dataset.council import Council
 from valkeyctl.agent.dataset.deciding import StartAs, Told, Wait
@@ -30,7 +31,6 @@ from valkeyctl.agent.lately import Lately, loads
 from valkeyctl.agent.logs import Log
 from valkeyctl.agent.peers import Peers
 from valkeyctl.agent.render import NOBODY
-from valkeyctl.agent.resp import Command, ErrorReply, Link, Nonsense
 from valkeyctl.agent.secure import secure
 from valkeyctl.agent.watch import Watch
 from valkeyctl.dataplane.model import Address, Member

@@ -12,6 +12,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 
+from valkeyctl.agent.client import Link
 from valkeyctl.agent.dataset.dismissal import Dismissal
 from valkeyctl.agent.dataset.handover import in_sync
 from valkeyctl.agent.dataset.holding import Holding
@@ -20,7 +21,6 @@ from valkeyctl.agent.dataset.labels import Labels
 from valkeyctl.agent.dataset.state import DatasetState, of_dataset
 from valkeyctl.agent.dataset.tale import DatasetTale
 from valkeyctl.agent.peers import Peers
-from valkeyctl.agent.resp import Link
 from valkeyctl.agent.runtime import Runtime
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name

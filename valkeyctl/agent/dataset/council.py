@@ -1,4 +1,4 @@
-"""What the Sentinels say of who the primary is, asked without valkey-py: the server waits for it (ADR 0051)."""
+"""Queries to the Sentinels for the current primary. The server's start waits for the result."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
+from valkeyctl.agent.client import ErrorReply, Link, Nonsense, Reply, connected
 from valkeyctl.agent.dataset.places import Places
-from valkeyctl.agent.resp import ErrorReply, Link, Nonsense, Reply, connected
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.sentinel.model import majority
 from valkeyctl.dataplane.sentinel.named import named_by

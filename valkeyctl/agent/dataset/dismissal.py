@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
 
+from valkeyctl.agent.client import Link, Nonsense
 from valkeyctl.agent.logs import Log
-from valkeyctl.agent.resp import Link, Nonsense
 
 AGAIN_S = 2.0
 """The nodes hear of changed endpoints within a second or so: who has come back here meanwhile is sent away as well."""

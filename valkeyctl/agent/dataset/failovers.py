@@ -11,9 +11,9 @@ import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 
+from valkeyctl.agent.client import Command, ErrorReply, Link, Nonsense
 from valkeyctl.agent.dataset.council import Council
 from valkeyctl.agent.logs import Log
-from valkeyctl.agent.resp import Command, ErrorReply, Link, Nonsense
 from valkeyctl.dataplane.model import Address
 
 HOPELESS_S = 2.0

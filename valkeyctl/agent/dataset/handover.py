@@ -10,10 +10,10 @@ import threading
 import time
 from collections.abc import Callable
 
+from valkeyctl.agent.client import ErrorReply, Link, Nonsense
 from valkeyctl.agent.dataset.state import of_dataset
 from valkeyctl.agent.door import Door
 from valkeyctl.agent.logs import Log
-from valkeyctl.agent.resp import ErrorReply, Link, Nonsense
 from valkeyctl.agent.state import ServerState
 from valkeyctl.agent.watch import Watch
 from valkeyctl.dataplane.model import Address, Endpoint, Member

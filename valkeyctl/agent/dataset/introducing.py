@@ -10,11 +10,11 @@ import threading
 from collections.abc import Callable
 
 from valkeyctl.agent import acl
+from valkeyctl.agent.client import ErrorReply, Link, Nonsense
 from valkeyctl.agent.dataset.state import of_dataset
 from valkeyctl.agent.environment import Environment
 from valkeyctl.agent.kept import Kept
 from valkeyctl.agent.logs import Log
-from valkeyctl.agent.resp import ErrorReply, Link, Nonsense
 from valkeyctl.agent.watch import Watch
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.wire import ANNOUNCED

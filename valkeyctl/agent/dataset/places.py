@@ -6,7 +6,7 @@ import contextlib
 import socket
 from collections.abc import Callable
 
-from valkeyctl.agent.resp import Secure
+from valkeyctl.agent.client import Secure
 
 
 class Places:

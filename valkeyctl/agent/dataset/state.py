@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from valkeyctl.agent.resp import Nonsense, Reply
+from valkeyctl.agent.client import Nonsense, Reply
 from valkeyctl.agent.state import ServerState
 from valkeyctl.agent.watch import Look, text_of
 from valkeyctl.dataplane.model import Address, Endpoint

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Protocol
 
+from valkeyctl.agent.client import Link, Nonsense, fields_of
 from valkeyctl.agent.dataset.state import of_dataset
 from valkeyctl.agent.lately import Lately
 from valkeyctl.agent.logs import Log
@@ -33,7 +34,6 @@ from valkeyctl.agent.primacy.situation import (
 )
 from valkeyctl.agent.primacy.timing import KILL_S, SOFT_S, Timing
 from valkeyctl.agent.primacy.word import Word, facts_of
-from valkeyctl.agent.resp import Link, Nonsense, fields_of
 from valkeyctl.agent.state import Phase, ServerState
 from valkeyctl.agent.tale import Data, Kind
 from valkeyctl.agent.written import LOGS, Written

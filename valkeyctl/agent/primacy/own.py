@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 
+from valkeyctl.agent.client import Command, ErrorReply, Link, Nonsense, fields_of
 from valkeyctl.agent.primacy.fence import Clock, Fence
 from valkeyctl.agent.primacy.timing import ENOUGH_S, SOFT_S
-from valkeyctl.agent.resp import Command, ErrorReply, Link, Nonsense, fields_of
 from valkeyctl.dataplane.model import Address
 
 NOBODY = Address("127.0.0.1", 1)

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 from valkeyctl.agent import http
+from valkeyctl.agent.client import Link, connected
 from valkeyctl.agent.dataset.deciding import StartAs, Told, Wait
 from valkeyctl.agent.dataset.tale import DatasetTale
 from valkeyctl.agent.environment import Environment
@@ -23,7 +24,6 @@ from valkeyctl.agent.primacy.memory import Memory
 from valkeyctl.agent.primacy.names import Names
 from valkeyctl.agent.primacy.timing import Timing
 from valkeyctl.agent.primacy.word import Word, decode
-from valkeyctl.agent.resp import Link, connected
 from valkeyctl.agent.secure import secure
 from valkeyctl.agent.state import Phase, ServerState
 from valkeyctl.agent.tale import Data

@@ -14,11 +14,11 @@ import pytest
 
 from tests.unit.agent.places import place
 from valkeyctl.agent import admission, render
+from valkeyctl.agent.client import Link
 from valkeyctl.agent.dataset.admitting import Admitting
 from valkeyctl.agent.dataset.by_sentinels import BySentinels, Parts
 from valkeyctl.agent.environment import Environment
 from valkeyctl.agent.logs import Log
-from valkeyctl.agent.resp import Link
 
 
 class Server:

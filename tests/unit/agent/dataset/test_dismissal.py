@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from valkeyctl.agent.client import Command, Reply
 from valkeyctl.agent.dataset.dismissal import AGAIN_S, Dismissal, clients_in
 from valkeyctl.agent.logs import Log
-from valkeyctl.agent.resp import Command, Reply
 
 POD = "10.0.0.1"
 CLIENTS = (

@@ -8,11 +8,11 @@ from typing import cast
 
 import pytest
 
+from valkeyctl.agent.client import Command, ErrorReply, Link
 from valkeyctl.agent.dataset import failovers
 from valkeyctl.agent.dataset.council import Council, Word
 from valkeyctl.agent.dataset.failovers import HOPELESS_S, OVERDUE_S, Failovers
 from valkeyctl.agent.logs import Log
-from valkeyctl.agent.resp import Command, ErrorReply, Link
 from valkeyctl.dataplane.model import Address
 
 NAME = "test.ds"

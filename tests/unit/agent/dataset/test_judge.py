@@ -6,10 +6,10 @@ import time
 
 import pytest
 
+from valkeyctl.agent.client import Nonsense, Reply
 from valkeyctl.agent.dataset.judge import judge
 from valkeyctl.agent.dataset.state import DATASET_LOOK, DatasetState
 from valkeyctl.agent.environment import Environment
-from valkeyctl.agent.resp import Nonsense, Reply
 from valkeyctl.agent.state import Phase, ServerState
 from valkeyctl.dataplane.model import Member, member_of_host
 from valkeyctl.dataplane.view import Role

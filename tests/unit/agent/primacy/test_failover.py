@@ -9,7 +9,7 @@ import pytest
 
 from tests.unit.agent.primacy.annotations import wish
 from tests.unit.agent.primacy.world import DURATION_S, ONE, TWO, ZERO, World
-from valkeyctl.agent.resp import Command
+from valkeyctl.agent.client import Command
 from valkeyctl.dataplane.model import Member
 
 

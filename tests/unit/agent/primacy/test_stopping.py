@@ -12,10 +12,10 @@ import pytest
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.agent.places import ONE, PlayedWatch, place
 from tests.unit.agent.primacy.servers import Server
+from valkeyctl.agent.client import Command, Reply
 from valkeyctl.agent.logs import Log
 from valkeyctl.agent.primacy.fence import FILE, boot_time
 from valkeyctl.agent.primacy.primacy import Primacy
-from valkeyctl.agent.resp import Command, Reply
 from valkeyctl.agent.state import Phase
 from valkeyctl.agent.tale import Data
 from valkeyctl.dataplane.model import Endpoint

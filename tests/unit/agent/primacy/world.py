@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.unit.agent.primacy.servers import PORT, Server, host_of
+from valkeyctl.agent.client import Command, Reply
 from valkeyctl.agent.dataset.state import DatasetState
 from valkeyctl.agent.logs import Log
 from valkeyctl.agent.primacy.arbiter import Arbiter
@@ -27,7 +28,6 @@ from valkeyctl.agent.primacy.fence import FILE, Fence
 from valkeyctl.agent.primacy.memory import Memory
 from valkeyctl.agent.primacy.timing import Timing
 from valkeyctl.agent.primacy.word import Word, decode
-from valkeyctl.agent.resp import Command, Reply
 from valkeyctl.agent.state import Phase, ServerState
 from valkeyctl.agent.tale import Data, Kind
 from valkeyctl.dataplane.disks import disk_trouble

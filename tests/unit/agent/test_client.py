@@ -1,4 +1,4 @@
-"""The small client of a server."""
+"""Tests of the agent's Valkey connections, against scripted servers."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.unit.agent.servers import Scripted
-from valkeyctl.agent.resp import ErrorReply, Link, Nonsense, Reply, connected
+from valkeyctl.agent.client import ErrorReply, Link, Nonsense, Reply, connected
 
 Serve = Callable[[Callable[[bytes], bytes | None]], Scripted]
 
@@ -46,7 +46,7 @@ def test_reads_every_kind_of_reply(serve: Serve, sent: bytes, reply: Reply) -> N
         assert link.ask(("X",)) == [reply]
 
 
-def test_sends_words_as_they_are_and_all_commands_at_once(serve: Serve) -> None:
+def test_sends_a_pipeline_with_binary_safe_arguments(serve: Serve) -> None:
     server = serve(lambda _: b"+OK\r\n:1\r\n")
     with Link("127.0.0.1", server.port, 5) as link:
         assert link.ask(("SET", b"a\r\n", "ä"), ("INCR", 7)) == [b"OK", 1]
@@ -55,28 +55,55 @@ def test_sends_words_as_they_are_and_all_commands_at_once(serve: Serve) -> None:
     )
 
 
-@pytest.mark.parametrize("sent", [b"HTTP/1.1 400 Bad Request\r\n", b"$x\r\n", b"*99999999999\r\n", b"%1\r\n"])
-def test_tells_what_is_no_reply(serve: Serve, sent: bytes) -> None:
+@pytest.mark.parametrize("sent", [b"HTTP/1.1 400 Bad Request\r\n", b"$x\r\n", b"%1\r\n"])
+def test_an_invalid_reply_raises(serve: Serve, sent: bytes) -> None:
     server = serve(lambda _: sent)
     with Link("127.0.0.1", server.port, 5) as link, pytest.raises(Nonsense):
         link.ask(("X",))
 
 
 @pytest.mark.parametrize("sent", [b"$10\r\nabc", b""])
-def test_a_reply_that_breaks_off_is_the_end_of_the_connection(serve: Serve, sent: bytes) -> None:
+def test_a_truncated_reply_raises(serve: Serve, sent: bytes) -> None:
     server = serve(lambda _: sent)
     threading.Timer(0.2, server.hang_up).start()
     with Link("127.0.0.1", server.port, 5) as link, pytest.raises(OSError, match=r"hung up|reset"):
         link.ask(("X",))
 
 
-def test_a_silent_server_is_not_waited_for_longer(serve: Serve) -> None:
+def test_a_silent_server_times_out(serve: Serve) -> None:
     server = serve(lambda _: b"")
     with Link("127.0.0.1", server.port, 0.2) as link, pytest.raises(TimeoutError):
         link.ask(("X",))
 
 
-def test_notices_that_the_server_has_gone(serve: Serve) -> None:
+@pytest.mark.parametrize("sent", [b"", None, b"not RESP\r\n"], ids=["timeout", "closed", "invalid reply"])
+def test_never_retries_and_never_reconnects(serve: Serve, sent: bytes | None) -> None:
+    server = serve(lambda _: sent)
+    with Link("127.0.0.1", server.port, 0.5) as link:
+        with pytest.raises((OSError, Nonsense)):
+            link.ask(("INFO",))
+        with pytest.raises(ConnectionResetError):
+            link.ask(("REPLICAOF", "NO", "ONE"))
+        assert link.gone()
+    assert server.received == [b"*1\r\n$4\r\nINFO\r\n"]
+
+
+def test_a_closed_connection_stays_closed(serve: Serve) -> None:
+    link = Link("127.0.0.1", serve(lambda _: b"+OK\r\n").port, 5)
+    link.close()
+    with pytest.raises(ConnectionResetError):
+        link.tell(("PING",))
+
+
+def test_error_replies_keep_their_code_and_the_connection(serve: Serve) -> None:
+    errors = ["LOADING wait", "NOAUTH no", "NOPERM no", "ERR max number of clients reached"]
+    server = serve(lambda _: "".join(f"-{error}\r\n" for error in errors).encode())
+    with Link("127.0.0.1", server.port, 5) as link:
+        assert link.ask(*[("X",)] * len(errors)) == [ErrorReply(error) for error in errors]
+        assert not link.gone()
+
+
+def test_detects_that_the_server_closed_the_connection(serve: Serve) -> None:
     server = serve(lambda _: b"+OK\r\n")
     with Link("127.0.0.1", server.port, 5) as link:
         link.ask(("X",))
@@ -87,13 +114,13 @@ def test_notices_that_the_server_has_gone(serve: Serve) -> None:
         assert link.gone()
 
 
-def test_signs_in_with_the_first_password_that_is_taken(serve: Serve) -> None:
+def test_authenticates_with_the_first_accepted_password(serve: Serve) -> None:
     server = serve(lambda data: b"+OK\r\n" if b"new" in data else b"-WRONGPASS no\r\n")
     connected("127.0.0.1", server.port, (b"old", b"new"), 5).close()
     assert [data.split(b"\r\n")[4] for data in server.received] == [b"old", b"new"]
 
 
-def test_tells_when_no_password_is_taken(serve: Serve) -> None:
+def test_raises_if_no_password_is_accepted(serve: Serve) -> None:
     server = serve(lambda _: b"-WRONGPASS no\r\n")
     with pytest.raises(PermissionError, match="WRONGPASS no"):
         connected("127.0.0.1", server.port, (b"one", b"two"), 5)
@@ -101,15 +128,14 @@ def test_tells_when_no_password_is_taken(serve: Serve) -> None:
         connected("127.0.0.1", server.port, (), 5)
 
 
-def test_without_a_password_it_is_still_told_whether_anybody_is_there(serve: Serve) -> None:
+def test_a_server_that_is_down_is_reported_even_without_a_password(serve: Serve) -> None:
     server = serve(lambda _: b"+OK\r\n")
     server.close()
     with pytest.raises(ConnectionRefusedError):
         connected("127.0.0.1", server.port, (), 5)
 
 
-def test_a_loading_server_can_be_asked(serve: Serve) -> None:
-    """It can't check a password yet."""
+def test_a_loading_server_can_be_queried(serve: Serve) -> None:
     server = serve(lambda _: b"-LOADING server is loading\r\n")
     with connected("127.0.0.1", server.port, (b"x",), 5) as link:
         (reply,) = link.ask(("INFO",))

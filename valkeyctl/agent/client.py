@@ -1,0 +1,195 @@
+"""The agent's connections to Valkey servers and Sentinels, on valkey-py.
+
+A connection never retries a command and never reconnects. Fencing depends on that (ADR 0120): a command such as
+`REPLICAOF NO ONE` may reach only the server process that was checked over the same connection.
+"""
+
+from __future__ import annotations
+
+import select
+import socket
+from collections.abc import Callable, Generator, Iterable, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any, cast
+
+from valkey import exceptions
+from valkey._parsers import _RESP2Parser  # pyright: ignore[reportPrivateUsage]  # valkey-py is pinned exactly
+
+from valkeyctl.dataplane.dial import SocketConnection
+
+Command = Sequence[str | int | bytes]
+Secure = Callable[[socket.socket], socket.socket]
+"""A function that does the TLS handshake on a new connection. Raises OSError."""
+
+
+@dataclass(frozen=True)
+class ErrorReply:
+    """An error reply to one command, verbatim: "LOADING Valkey is loading the dataset in memory"."""
+
+    text: str
+
+    @property
+    def code(self) -> str:
+        """The error code, which is the first word."""
+        return self.text.partition(" ")[0]
+
+
+Reply = bytes | int | None | ErrorReply | list["Reply"]
+
+
+class Nonsense(Exception):  # noqa: N818
+    """A reply that is not valid RESP, or that has an unexpected type."""
+
+
+class _Parser(_RESP2Parser):
+    """valkey-py's parser, with error replies as values.
+
+    By default valkey-py removes the error code, and closes the connection on LOADING and NOAUTH.
+    """
+
+    @classmethod
+    def parse_error(cls, response: str) -> Any:
+        return ErrorReply(response)
+
+
+class Link:
+    """One connection to one server, for one thread. After a failure, every further command raises OSError."""
+
+    def __init__(self, address: str, port: int, timeout_s: float, secure: Secure | None = None) -> None:
+        """Connect over TCP, or to a Unix socket if `address` is a path.
+
+        `timeout_s` limits connecting, and each read and write. Raises ConnectionRefusedError if no server listens,
+        TimeoutError if the server does not accept the connection in time, and other kinds of OSError.
+        """
+        # Opened here, because valkey-py would replace the error types above with one of its own.
+        plain = _open_unix(address, timeout_s) if address.startswith("/") else _open_tcp(address, port, timeout_s)
+        try:
+            sock = plain if secure is None else secure(plain)
+        except BaseException:
+            plain.close()
+            raise
+        self._socket = sock
+        self._connection = SocketConnection(
+            # valkey-py reconnects after a failure. It then gets the same, closed socket, and the command fails.
+            open_socket=lambda: sock,
+            host=address,
+            port=port,
+            socket_timeout=timeout_s,
+            parser_class=_Parser,
+            lib_name=None,  # No CLIENT SETINFO: connecting sends nothing.
+            lib_version=None,
+        )
+        self._connection.connect()
+
+    def sign_in(self, password: bytes, user: str = "") -> ErrorReply | None:
+        """Send AUTH, by default for the `default` user, and return the error reply if any. Raises as `ask`."""
+        reply = self.ask(("AUTH", user, password) if user else ("AUTH", password))[0]
+        return reply if isinstance(reply, ErrorReply) else None
+
+    def ask(self, *commands: Command) -> list[Reply]:
+        """Send the commands as one pipeline and return their replies in order, error replies included.
+
+        Raises TimeoutError or ConnectionResetError, in which case the commands may have run, and Nonsense.
+        """
+        self.tell(*commands)
+        with _translated_errors():
+            return [cast("Reply", self._connection.read_response(disable_decoding=True)) for _ in commands]
+
+    def tell(self, *commands: Command) -> None:
+        """Send commands without reading a reply. Raises TimeoutError or ConnectionResetError."""
+        with _translated_errors():
+            self._connection.send_packed_command(self._connection.pack_commands(commands), check_health=False)
+
+    def fileno(self) -> int:
+        """Return the file descriptor, for `select`. It becomes readable when the server closes the connection."""
+        return self._socket.fileno()
+
+    def gone(self) -> bool:
+        """Return whether either side has closed the connection. Only valid while no reply is outstanding."""
+        return self.fileno() < 0 or bool(select.select([self], [], [], 0)[0])
+
+    def close(self) -> None:
+        """Close the connection. Idempotent; never raises."""
+        self._connection.disconnect()
+
+    def __enter__(self) -> Link:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+def connected(
+    address: str,
+    port: int,
+    passwords: Iterable[bytes],
+    timeout_s: float,
+    *,
+    user: str = "",
+    secure: Secure | None = None,
+) -> Link:
+    """Return a connection that is authenticated with the first password that the server accepts.
+
+    Raises PermissionError if the server accepts none, and otherwise as `Link` and `Link.ask`.
+    """
+    candidates = tuple(passwords)
+    if not candidates:
+        Link(address, port, timeout_s, secure).close()  # A server that is down is reported as such, even so.
+    reason = "no password is known"
+    for password in candidates:
+        link = Link(address, port, timeout_s, secure)
+        try:
+            error = link.sign_in(password, user)
+        except BaseException:
+            link.close()
+            raise
+        if error is None or error.code == "LOADING":
+            return link
+        link.close()
+        reason = error.text
+    raise PermissionError(reason)
+
+
+def fields_of(reply: Reply) -> dict[str, str]:
+    """Return the `name:value` lines of a reply to INFO. Raises Nonsense if the reply is not a string."""
+    if not isinstance(reply, bytes):
+        raise Nonsense("a reply of another kind than was asked for")
+    pairs = (line.partition(":") for line in reply.decode(errors="replace").splitlines())
+    return {name: value.strip() for name, colon, value in pairs if colon}
+
+
+@contextmanager
+def _translated_errors() -> Generator[None]:
+    """Translate valkey-py's exceptions, which do not derive from the built-in ones of the same names."""
+    try:
+        yield
+    except exceptions.TimeoutError as error:
+        raise TimeoutError("timed out") from error
+    except exceptions.ConnectionError as error:
+        raise ConnectionResetError(f"the server hung up: {error}") from error
+    except (exceptions.InvalidResponse, ValueError) as error:
+        raise Nonsense("a reply of an unknown kind") from error
+
+
+def _open_tcp(address: str, port: int, timeout_s: float) -> socket.socket:
+    sock = socket.create_connection((address, port), timeout=timeout_s)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return sock
+
+
+def _open_unix(path: str, timeout_s: float) -> socket.socket:
+    sock = socket.socket(socket.AF_UNIX)
+    sock.settimeout(timeout_s)
+    try:
+        sock.connect(path)
+    except FileNotFoundError as error:  # The server has not created the socket yet.
+        sock.close()
+        raise ConnectionRefusedError(*error.args) from error
+    except BlockingIOError as error:  # The listen queue is full.
+        sock.close()
+        raise TimeoutError(*error.args) from error
+    except BaseException:
+        sock.close()
+        raise
+    return sock
