@@ -1,6 +1,6 @@
-description: What a team asks of Valkey on Kubernetes before it is deployed
+description: Security, availability and data safety rules for Valkey on Kubernetes
 runtime:
   name: python
   options:
-    # No `virtualenv`: the Python that is first on PATH runs the pack, as it does the program.
+    # No `virtualenv`: the pack runs with the first Python on PATH, like the program.
     toolchain: pip

@@ -1,1 +1,1 @@
-"""A policy pack for Valkey on Kubernetes. Stands alone: teams may take this folder to programs of their own."""
+"""A Pulumi policy pack for Valkey on Kubernetes. It is self-contained, so it can be copied to other programs."""

@@ -1,4 +1,4 @@
-"""What rules judge, and what they say: plain data, no Pulumi."""
+"""The data types of the policy pack: resources, rules and violations. Independent of the Pulumi SDK."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any, Final
 
 
 class Unknown(Enum):
-    """The value of what is known only when the resource exists. Neither there nor missing: no rule may guess."""
+    """A value that is not known until a resource exists. Rules must not treat it as either present or missing."""
 
     UNKNOWN = "unknown"
 
@@ -24,11 +24,23 @@ Params = Mapping[str, Any]
 
 
 @dataclass(frozen=True)
-class Resource:
-    """A resource of the program. `props`: its inputs, or at the end its outputs, with UNKNOWN where nothing is known.
+class StackName:
+    """The fully qualified name of a Pulumi stack."""
 
-    `aliases`: URNs under which the state may know it. `retained`: Pulumi leaves it in Kubernetes when it leaves the
-    program; told of resources of the state only.
+    organization: str
+    project: str
+    stack: str
+
+    def __str__(self) -> str:
+        return f"{self.organization}/{self.project}/{self.stack}"
+
+
+@dataclass(frozen=True)
+class Resource:
+    """A Pulumi resource.
+
+    `props` holds its inputs, with UNKNOWN in place of each unknown value. `aliases` are URNs that the resource may have
+    in the previous state. `retained` is the retainOnDelete option, and is set only on resources of the previous state.
     """
 
     urn: str
@@ -42,70 +54,70 @@ class Resource:
 
     @property
     def kind(self) -> str:
-        """StatefulSet, Service, …: the last part of the type; of somebody's own kinds with their group."""
-        place, _, kind = self.type.rpartition(":")
-        group = place.partition(":")[2].partition("/")[0]
-        foreign = self.is_kubernetes and "." in group and not group.endswith(("k8s.io", "helm.sh"))
-        return f"{kind}.{group}" if foreign else kind
+        """The last part of the type token, such as `StatefulSet`. For a custom resource, `<kind>.<group>`."""
+        module, _, kind = self.type.rpartition(":")
+        group = module.partition(":")[2].partition("/")[0]
+        is_custom = self.is_kubernetes and "." in group and not group.endswith(("k8s.io", "helm.sh"))
+        return f"{kind}.{group}" if is_custom else kind
 
     @property
     def is_kubernetes(self) -> bool:
-        """Whether it is an object in Kubernetes, as against a provider, a component, a dynamic resource."""
+        """Whether this is a Kubernetes object rather than a provider, a component or a dynamic resource."""
         return self.type.startswith("kubernetes:") and self.type.count(":") == 2
 
     @property
-    def is_ours(self) -> bool:
-        """Whether it is one of our components, or made by one, or one of our dynamic resources."""
+    def is_from_component(self) -> bool:
+        """Whether this is a `valkey:` component, one of its descendants, or a `valkey:` dynamic resource."""
         types = self.urn.split("::")[2] if self.urn.count("::") >= 3 else ""
         return any(part.startswith(("valkey:", "pulumi-python:dynamic/valkey:")) for part in types.split("$"))
 
     @property
     def label(self) -> str:
-        """What a person calls it: `StatefulSet valkey/sessions-s0`; the namespace only where it is known."""
-        namespace = self._stated("namespace")
-        place = f"{namespace}/" if namespace is not None else ""
-        name = self._stated("name")
-        return f"{self.kind} {place}{self.name if name is None else name}"
+        """The name to use in messages, such as `StatefulSet valkey/sessions-s0`. Omits an unknown namespace."""
+        namespace = self._metadata_field("namespace")
+        prefix = f"{namespace}/" if namespace is not None else ""
+        name = self._metadata_field("name")
+        return f"{self.kind} {prefix}{self.name if name is None else name}"
 
-    def is_called(self, patterns: Sequence[str]) -> bool:
-        """Whether one of the patterns fits its name: the one in the program, or the one in Kubernetes."""
-        names = (self.name, self._stated("name"))
+    def matches_name(self, patterns: Sequence[str]) -> bool:
+        """Return whether a glob pattern matches the Pulumi name or the Kubernetes name."""
+        names = (self.name, self._metadata_field("name"))
         return any(fnmatchcase(name, pattern) for name in names if name is not None for pattern in patterns)
 
-    def _stated(self, key: str) -> str | None:
-        """What its metadata say under a key, where that is known and a text."""
+    def _metadata_field(self, key: str) -> str | None:
+        """Return a field of `metadata`, or None if it is missing, unknown or not a string."""
         metadata = self.props.get("metadata")
         value = metadata.get(key) if isinstance(metadata, Mapping) else None
         return value if isinstance(value, str) else None
 
 
 @dataclass(frozen=True)
-class Finding:
-    """What is wrong with a resource, in one sentence that names the place and the value, but never a secret's."""
+class Violation:
+    """A resource that violates a rule. `detail` names the field and its value, but never includes a password."""
 
     resource: Resource
     detail: str
 
 
 @dataclass(frozen=True)
-class Surroundings:
-    """What a rule may know beside the resource.
+class Context:
+    """The inputs of a rule other than the resources.
 
-    `config`: the stack config, key → text, secret ones left out. `before`: the resources of the state as the update
-    found it, by URN; asked for only by the rules that compare, since it has to be fetched.
+    `config` is the stack config without secrets. `previous_state` returns the resources before the update, by URN. It
+    can block, and raises StateUnavailableError if the state cannot be read.
     """
 
-    config: Mapping[str, str] = field(default_factory=dict[str, str])
-    before: Callable[[], Mapping[str, Resource]] = dict
+    config: Mapping[str, str]
+    previous_state: Callable[[], Mapping[str, Resource]]
 
 
-ResourceCheck = Callable[[Resource, Params, Surroundings], Iterable[Finding]]
-StackCheck = Callable[[Sequence[Resource], Params, Surroundings], Iterable[Finding]]
+ResourceCheck = Callable[[Resource, Params, Context], Iterable[Violation]]
+StackCheck = Callable[[Sequence[Resource], Params, Context], Iterable[Violation]]
 
 
 @dataclass(frozen=True)
 class Parameter:
-    """A setting of a rule: a JSON schema, and what holds when a profile says nothing."""
+    """A setting of a rule that a profile can override: its JSON schema and its default."""
 
     schema: Mapping[str, Any]
     default: Any
@@ -113,12 +125,15 @@ class Parameter:
 
 @dataclass(frozen=True)
 class Rule:
-    """One thing that is asked for.
+    """One requirement, with its checks and its user-facing text.
 
-    `title`: what is asked, `reason`: why, `remedy`: what to do; `link`: where more is said; `unseen`: what it can't
-    judge. `check` judges each resource before it is made, `stack_check` all of them together at the end.
-    `by_relation`: at the end `check` also judges what turns out to be Valkey's only by the workload that it serves,
-    like a ConfigMap without labels. `valkey_alone`: it asks for something that only Valkey has, and has no `scope`.
+    `title` states the requirement, `reason` why it matters, `remedy` how to fix a violation, and `limitations` what the
+    rule does not check.
+
+    `check` runs on each resource before it is created or updated. `stack_check` runs once, on all resources, at the
+    end. With `includes_related`, `check` also runs at the end on objects that belong to Valkey only through a workload,
+    such as an unlabeled ConfigMap that the Pods mount. A `valkey_only` rule has no `scope` parameter. A rule that calls
+    `Context.previous_state` must set `needs_previous_state`, so that the state is read early.
     """
 
     name: str
@@ -127,33 +142,35 @@ class Rule:
     remedy: str
     check: ResourceCheck | None = None
     stack_check: StackCheck | None = None
-    by_relation: bool = False
-    valkey_alone: bool = False
-    unseen: str = ""
+    includes_related: bool = False
+    valkey_only: bool = False
+    needs_previous_state: bool = False
+    limitations: str = ""
     parameters: Mapping[str, Parameter] = field(default_factory=dict[str, Parameter])
 
     @property
     def link(self) -> str:
-        """The rule's paragraph in the pack's own documentation."""
+        """The location of the rule's documentation."""
         return f"policies/README.md#{self.name}"
 
     @property
     def all_parameters(self) -> dict[str, Parameter]:
-        """Its own, and those that it shares with others."""
-        shared = {name: one for name, one in COMMON.items() if name != SCOPE or not self.valkey_alone}
+        """The rule's own parameters and the common ones."""
+        shared = {name: param for name, param in COMMON.items() if name != SCOPE or not self.valkey_only}
         return {**self.parameters, **shared}
 
     def params(self, configured: Params | None) -> dict[str, Any]:
-        """The parameters in effect. Pulumi hands numbers over as floats."""
-        stated = {name: (configured or {}).get(name, one.default) for name, one in self.all_parameters.items()}
+        """Merge configured values with the defaults, and convert the whole-number floats from Pulumi to integers."""
+        merged = {name: (configured or {}).get(name, param.default) for name, param in self.all_parameters.items()}
         return {
             name: int(value) if isinstance(value, float) and value.is_integer() else value
-            for name, value in stated.items()
+            for name, value in merged.items()
         }
 
-    def tell(self, finding: Finding) -> str:
-        """The whole message: resource, what is wrong, why that matters, what to do, where more is said."""
-        return f"{finding.resource.label}: {finding.detail}\nWhy: {self.reason}\nDo: {self.remedy}\nMore: {self.link}"
+    def format_violation(self, violation: Violation) -> str:
+        """Return the message for a violation: the resource and the problem, then the reason, the fix and a link."""
+        problem = f"{violation.resource.label}: {violation.detail}"
+        return f"{problem}\nWhy: {self.reason}\nFix: {self.remedy}\nDocs: {self.link}"
 
 
 SCOPE = "scope"
@@ -162,7 +179,7 @@ COMMON: Mapping[str, Parameter] = {
         {
             "type": "string",
             "enum": ["valkey", "all"],
-            "description": "`valkey`: only what belongs to Valkey. `all`: every object of the program.",
+            "description": "`valkey` checks only objects that belong to Valkey. `all` checks every object.",
         },
         "valkey",
     ),
@@ -170,7 +187,7 @@ COMMON: Mapping[str, Parameter] = {
         {
             "type": "array",
             "items": {"type": "string"},
-            "description": "Names of resources that the rule leaves alone; `*` stands for anything.",
+            "description": "The names of resources that the rule skips. `*` is a wildcard.",
         },
         [],
     ),

@@ -1,4 +1,4 @@
-"""The Pods of a resource, whatever kind of workload it is: template, containers, labels, what they mount."""
+"""Access to the Pod template, containers, labels and mounts of any kind of workload."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from .model import UNKNOWN, Finding, Params, Resource
-from .reading import at, items, mapping, selects, text
+from .model import UNKNOWN, Params, Resource, Violation
+from .parsing import as_list, as_map, as_str, at, selects
 
 _TEMPLATES: Mapping[str, tuple[str, ...]] = {
     "StatefulSet": ("spec", "template"),
@@ -20,128 +20,128 @@ _TEMPLATES: Mapping[str, tuple[str, ...]] = {
     "PodTemplate": ("template",),
     "Pod": (),
 }
-#: Workloads that serve with as many Pods as they are told.
+#: Workloads with a `spec.replicas` field.
 REPLICATED = ("StatefulSet", "Deployment", "ReplicaSet", "ReplicationController")
-#: Workloads whose Pods go on until they are told to end.
-SERVING = (*REPLICATED, "DaemonSet", "Pod")
+#: Workloads that do not run to completion.
+LONG_RUNNING = (*REPLICATED, "DaemonSet", "Pod")
 _POD_NAME = "statefulset.kubernetes.io/pod-name"
 INSTANCE_LABEL = "app.kubernetes.io/instance"
 
 
 @dataclass(frozen=True)
 class Container:
-    """A container and how to call it. `sidecar`: an init container that goes on beside the others."""
+    """A container spec with its label for messages, such as `init container setup`."""
 
-    where: str
+    label: str
     spec: Any
     init: bool = False
 
     @property
     def sidecar(self) -> bool:
-        """Whether it runs as long as the Pod does, though it stands among the init containers."""
+        """Whether this is a native sidecar: an init container with `restartPolicy: Always`."""
         return self.init and at(self.spec, "restartPolicy") == "Always"
 
 
-def pod(resource: Resource) -> Any:
-    """The Pod template (for a Pod: itself); None where the resource has none, UNKNOWN where it isn't known."""
+def pod_template(resource: Resource) -> Any:
+    """Return the Pod template, or the Pod itself. Return None for other kinds, and UNKNOWN if it is unknown."""
     path = _TEMPLATES.get(resource.kind)
     if path is None or not resource.is_kubernetes:
         return None
-    # Before it exists, a resource may have no outputs at all: then its Pods are unknown, not missing.
+    # A resource may have no properties before it exists, so a missing template is unknown.
     template = at(resource.props, *path) if path else resource.props
     return UNKNOWN if template is None else template
 
 
 def pod_spec(resource: Resource) -> Any:
-    """The Pod's spec; None and UNKNOWN as in `pod`."""
-    template = pod(resource)
+    """Return the Pod spec, with None and UNKNOWN as in `pod_template`."""
+    template = pod_template(resource)
     return None if template is None else UNKNOWN if template is UNKNOWN else at(template, "spec")
 
 
 def pod_labels(resource: Resource) -> Any:
-    """The labels of the resource's Pods."""
-    return at(pod(resource), "metadata", "labels")
+    """Return the labels of the resource's Pods."""
+    return at(pod_template(resource), "metadata", "labels")
 
 
 def containers(resource: Resource) -> list[Container]:
-    """All known containers of its Pods, init containers first, as they start."""
+    """Return the known containers of the resource's Pods, init containers first."""
     spec = pod_spec(resource)
     found: list[Container] = []
     for field, init in (("initContainers", True), ("containers", False)):
-        for number, container in enumerate(items(at(spec, field))):
-            name = text(at(container, "name")) or f"{field}[{number}]"
+        for index, container in enumerate(as_list(at(spec, field))):
+            name = as_str(at(container, "name")) or f"{field}[{index}]"
             kind = "init container" if init and at(container, "restartPolicy") != "Always" else "container"
             found.append(Container(f"{kind} {name}", container, init))
     return found
 
 
 def command_of(container: Any) -> list[str]:
-    """Command and arguments, as far as they are known."""
-    return [str(word) for field in ("command", "args") for word in items(at(container, field))]
+    """Return the known words of a container's `command` and `args`."""
+    return [str(word) for field in ("command", "args") for word in as_list(at(container, field))]
 
 
 def namespace_of(resource: Resource) -> Any:
-    """Its namespace; UNKNOWN also where it is left to the provider."""
+    """Return the resource's namespace, or UNKNOWN if it is unknown or left to the provider."""
     namespace = at(resource.props, "metadata", "namespace")
     return UNKNOWN if namespace is None else namespace
 
 
-def same_namespace(one: Resource, other: Resource) -> bool:
-    """Whether both are, or may be, in one namespace."""
-    places = (namespace_of(one), namespace_of(other))
-    return UNKNOWN in places or places[0] == places[1]
+def same_namespace(first: Resource, second: Resource) -> bool:
+    """Return whether two resources may be in the same namespace. An unknown namespace matches any other."""
+    namespaces = (namespace_of(first), namespace_of(second))
+    return UNKNOWN in namespaces or namespaces[0] == namespaces[1]
 
 
-def once(findings: Iterable[Finding], params: Params) -> Iterator[Finding]:
-    """What is wrong with an instance as a whole is told once, not for each shard that it is wrong with.
+def once_per_instance(violations: Iterable[Violation], params: Params) -> Iterator[Violation]:
+    """Drop duplicate violations, so that a problem shared by all shards of an instance is reported once.
 
-    Of a shard that is exempt nothing is told: it can't stand for the others.
+    Exempt resources are dropped first. Otherwise an exempt shard would hide the same violation in the other shards.
     """
-    told: set[tuple[object, str]] = set()
-    for finding in findings:
-        if finding.resource.is_called(params["exempt"]):
+    seen: set[tuple[object, str]] = set()
+    for violation in violations:
+        if violation.resource.matches_name(params["exempt"]):
             continue
-        whose = instance_of(finding.resource) or finding.resource.urn
-        if (whose, finding.detail) not in told:
-            told.add((whose, finding.detail))
-            yield finding
+        owner = instance_of(violation.resource) or violation.resource.urn
+        if (owner, violation.detail) not in seen:
+            seen.add((owner, violation.detail))
+            yield violation
 
 
 def instance_of(workload: Resource) -> tuple[str, str, str] | None:
-    """What the workloads of one instance have in common; None where no label tells it.
+    """Return (namespace, instance label, name label), or None if the Pods have no instance label.
 
-    Several programs may be installed as one instance: those of one name belong together.
+    The name label distinguishes applications that are installed under the same instance label.
     """
     labels = pod_labels(workload)
     instance, name = at(labels, INSTANCE_LABEL), at(labels, "app.kubernetes.io/name")
-    return (str(namespace_of(workload)), instance, text(name)) if isinstance(instance, str) else None
+    return (str(namespace_of(workload)), instance, as_str(name)) if isinstance(instance, str) else None
 
 
-def takes(selector: Any, workload: Resource) -> bool | None:
-    """Whether a label selector takes Pods of a workload, or one of them; None where that isn't known yet."""
+def selects_pods(selector: Any, workload: Resource) -> bool | None:
+    """Return whether a label selector matches at least one Pod of the workload, or None if that is unknown."""
     labels = pod_labels(workload)
-    wanted, name = at(selector, "matchLabels", _POD_NAME), text(at(workload.props, "metadata", "name"))
-    # Kubernetes itself writes this one on each Pod of a StatefulSet.
-    own = text(wanted).rpartition("-")
-    if workload.kind == "StatefulSet" and own[0] == (name or workload.name) and own[2].isdigit():
-        labels = {**mapping(labels), _POD_NAME: wanted}
+    wanted, name = at(selector, "matchLabels", _POD_NAME), as_str(at(workload.props, "metadata", "name"))
+    # The StatefulSet controller adds the pod-name label, so it is not in the template.
+    pod_name_parts = as_str(wanted).rpartition("-")
+    if workload.kind == "StatefulSet" and pod_name_parts[0] == (name or workload.name) and pod_name_parts[2].isdigit():
+        labels = {**as_map(labels), _POD_NAME: wanted}
     return selects(selector, labels)
 
 
-def mounts_of(container: Any) -> set[str]:
-    """The names of the volumes that a container mounts."""
-    return {text(at(mount, "name")) for mount in items(at(container, "volumeMounts"))} - {""}
+def mounted_volume_names(container: Any) -> set[str]:
+    """Return the names of the volumes that a container mounts."""
+    return {as_str(at(mount, "name")) for mount in as_list(at(container, "volumeMounts"))} - {""}
 
 
-def configs_of(workload: Resource) -> set[str]:
-    """The names of all ConfigMaps that its Pods mount, or take their environment from."""
+def config_map_names(workload: Resource) -> set[str]:
+    """Return the names of the ConfigMaps that the workload's Pods mount or read environment variables from."""
     spec = pod_spec(workload)
     names: set[Any] = set()
-    for volume in items(at(spec, "volumes")):
-        for source in (volume, *items(at(volume, "projected", "sources"))):
-            names.add(text(at(source, "configMap", "name")))
+    for volume in as_list(at(spec, "volumes")):
+        for source in (volume, *as_list(at(volume, "projected", "sources"))):
+            names.add(as_str(at(source, "configMap", "name")))
     for container in containers(workload):
-        names |= {text(at(source, "configMapRef", "name")) for source in items(at(container.spec, "envFrom"))}
-        variables = items(at(container.spec, "env"))
-        names |= {text(at(variable, "valueFrom", "configMapKeyRef", "name")) for variable in variables}
+        names |= {as_str(at(source, "configMapRef", "name")) for source in as_list(at(container.spec, "envFrom"))}
+        variables = as_list(at(container.spec, "env"))
+        names |= {as_str(at(variable, "valueFrom", "configMapKeyRef", "name")) for variable in variables}
     return names - {""}

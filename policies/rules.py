@@ -1,4 +1,7 @@
-"""All rules: what each asks for, why, what to do where it isn't so, and which of its settings a profile may change."""
+"""The list of rules: for each its name, user-facing text, check functions and profile parameters.
+
+To add a rule, write a check function in `checks/`, add a `Rule` here, and set its level in each profile.
+"""
 
 from __future__ import annotations
 
@@ -8,24 +11,24 @@ from .checks import access, data, images, metadata, network, passwords, pod_secu
 from .model import Parameter, Rule
 
 
-def _choice(default: str, *values: str, means: str) -> Parameter:
-    return Parameter({"type": "string", "enum": list(values), "description": means}, default)
+def _choice(default: str, *values: str, description: str) -> Parameter:
+    return Parameter({"type": "string", "enum": list(values), "description": description}, default)
 
 
-def _number(default: int, lowest: int, means: str) -> Parameter:
-    return Parameter({"type": "integer", "minimum": lowest, "description": means}, default)
+def _integer(default: int, minimum: int, description: str) -> Parameter:
+    return Parameter({"type": "integer", "minimum": minimum, "description": description}, default)
 
 
-def _flag(*, default: bool, means: str) -> Parameter:
-    return Parameter({"type": "boolean", "description": means}, default)
+def _flag(*, default: bool, description: str) -> Parameter:
+    return Parameter({"type": "boolean", "description": description}, default)
 
 
-def _texts(default: list[str], means: str, one_of: tuple[str, ...] = ()) -> Parameter:
+def _strings(default: list[str], description: str, one_of: tuple[str, ...] = ()) -> Parameter:
     items: dict[str, Any] = {"type": "string", **({"enum": list(one_of)} if one_of else {})}
-    return Parameter({"type": "array", "items": items, "description": means}, default)
+    return Parameter({"type": "array", "items": items, "description": description}, default)
 
 
-#: What a mistyped kind is told apart from.
+#: The kinds that the `protected` rule accepts. A closed list makes a misspelled kind an error.
 _PROTECTABLE = (
     "StatefulSet",
     "PersistentVolumeClaim",
@@ -37,71 +40,71 @@ _PROTECTABLE = (
     "Namespace",
 )
 _STRENGTH = _choice(
-    "preferred", "preferred", "required", means="`preferred`: the scheduler tries to. `required`: it must."
+    "preferred",
+    "preferred",
+    "required",
+    description="`preferred` accepts soft and hard scheduling constraints. `required` accepts only hard ones.",
 )
 
 RULES: tuple[Rule, ...] = (
     Rule(
         "image-pinned",
-        "Images are pinned.",
-        "a floating tag runs another server after the next restart of a Pod, unseen and untested",
-        "name a whole release (`valkey/valkey:9.1.2`), and its digest where the profile asks for it "
-        "(`valkey/valkey:9.1.2@sha256:…`); in a stack config under `image`, and for the container agent under "
-        "`agent.image`",
+        "Images must be pinned.",
+        "a floating tag can resolve to a different, untested image whenever a Pod restarts",
+        "use a full version (`valkey/valkey:9.1.2`) and, if the profile requires one, a digest "
+        "(`valkey/valkey:9.1.2@sha256:...`). In a stack config, set `image`, or `agent.image` for the agent container",
         check=images.pinned,
-        unseen="patches (`StatefulSetPatch`) and lists (`StatefulSetList`) of objects, as all rules about Pods",
+        limitations="patch and list resources such as `StatefulSetPatch` and `StatefulSetList`. This applies to "
+        "every rule about Pods",
         parameters={
             "require": _choice(
                 "release",
                 "line",
                 "release",
                 "digest",
-                means="What pins an image: a tag that names a line at least (`9.1`), one that names a release, "
-                "or nothing but a digest.",
+                description="The minimum precision: `line` for a minor version (`9.1`), `release` for a full version "
+                "(`9.1.2`), or `digest`.",
             )
         },
     ),
     Rule(
         "approved-registries",
-        "Images come from approved places.",
-        "an image from elsewhere is scanned by nobody and may be gone or another one tomorrow",
-        "take the image from one of the approved places (in a stack config under `image`, and for the container agent "
-        "under `agent.image`), or have its place approved (`registries` of the profile)",
+        "Images must come from approved registries.",
+        "an image from another registry may not be scanned, and may change or disappear",
+        "use an image from an approved registry, or add the registry to `registries` in the profile. In a stack "
+        "config, set `image`, or `agent.image` for the agent container",
         check=images.approved_registries,
         parameters={
-            "registries": _texts(
+            "registries": _strings(
                 [],
-                "Beginnings of image references, whole folders: `valkey` (`docker.io/valkey`). Empty: any place.",
+                "Approved registries or repository prefixes, matched on whole path segments. `valkey` means "
+                "`docker.io/valkey`. An empty list allows any registry.",
             )
         },
     ),
     Rule(
         "resources-declared",
-        "Every container says what it needs, and has a memory limit.",
-        "without requests a node is overcommitted, and without a limit one server takes the memory of its neighbours",
-        "write requests and limits of the container; in a stack config under `resources`, and for the container agent "
-        "under `agent.resources`",
-        check=resources.declared,
+        "Containers must have resource requests and a memory limit.",
+        "without requests the scheduler overcommits the node, and without a memory limit one server can exhaust "
+        "the node's memory",
+        "set the container's requests and limits. In a stack config, set `resources`, or `agent.resources` for the "
+        "agent container",
+        check=resources.requests_and_limits,
         parameters={
-            "required": Parameter(
-                {
-                    "type": "array",
-                    "items": {
-                        "type": "string",
-                        "enum": [f"{a}.{b}" for a in ("requests", "limits") for b in ("cpu", "memory")],
-                    },
-                    "description": "What each container has to say.",
-                },
+            "required": _strings(
                 ["requests.cpu", "requests.memory", "limits.memory"],
+                "The fields of `resources` that every container must set.",
+                one_of=("requests.cpu", "requests.memory", "limits.cpu", "limits.memory"),
             )
         },
     ),
     Rule(
         "maxmemory-below-limit",
-        "maxmemory stays below the memory limit.",
-        "what a server takes beside its dataset (copies of pages while it forks, buffers, fragmentation) must fit in "
-        "too, or the kernel kills it under its heaviest writes",
-        "lower `config.maxmemory`, raise `resources.limits.memory`, or leave maxmemory out: it then follows the limit",
+        "maxmemory must be below the memory limit.",
+        "a server also needs memory for copy-on-write during a fork, buffers and fragmentation; without headroom "
+        "it is OOM-killed under heavy writes",
+        "lower `config.maxmemory`, raise `resources.limits.memory`, or omit maxmemory from the stack config to "
+        "derive it from the limit",
         stack_check=resources.maxmemory,
         parameters={
             "maxPercent": Parameter(
@@ -109,187 +112,195 @@ RULES: tuple[Rule, ...] = (
                     "type": "number",
                     "exclusiveMinimum": 0,
                     "maximum": 100,
-                    "description": "Per cent of the memory limit that maxmemory may be at most.",
+                    "description": "The maximum value of maxmemory, as a percentage of the memory limit.",
                 },
                 90,
             )
         },
-        valkey_alone=True,
+        valkey_only=True,
     ),
     Rule(
         "grace-period",
-        "A server has the time to stop in good order.",
-        "a primary that is killed before it has handed over loses the writes that its replicas lack",
-        "raise terminationGracePeriodSeconds of the Pods",
+        "Servers must have enough time to shut down gracefully.",
+        "a primary that is killed before its switchover completes loses the writes that are not yet replicated",
+        "raise terminationGracePeriodSeconds",
         check=resources.grace_period,
         parameters={
-            "seconds": _number(30, 0, "Seconds that every server has at least."),
-            "secondsPersistent": _number(60, 0, "The same for servers with a volume."),
+            "seconds": _integer(30, 0, "The minimum grace period, in seconds."),
+            "secondsPersistent": _integer(60, 0, "The minimum for servers with a persistent volume, in seconds."),
         },
     ),
     Rule(
         "replicas-declared",
-        "Every dataset has copies.",
-        "without a replica a lost Pod or node is lost data, or at best an outage until it is back",
-        "raise `replicas` (of a raw StatefulSet: spec.replicas)",
+        "Every primary must have replicas.",
+        "without a replica, losing a Pod or a node causes data loss, or an outage until the Pod returns",
+        "raise `replicas` in the stack config, or spec.replicas of a plain StatefulSet",
         check=redundancy.replicas,
-        stack_check=redundancy.replicas_apart,
-        parameters={"minReplicas": _number(1, 0, "Copies beside the primary, at least.")},
-        valkey_alone=True,
+        stack_check=redundancy.replicas_across_workloads,
+        parameters={"minReplicas": _integer(1, 0, "The minimum number of replicas per primary.")},
+        valkey_only=True,
     ),
     Rule(
         "sentinel-quorum",
-        "Sentinels are an odd number, at least 3, and their quorum is a majority.",
-        "fewer can't outvote a lost one, and with less than a majority two halves may promote two primaries",
+        "The number of Sentinels must be odd and at least 3, and the quorum must be a majority.",
+        "a failover needs the votes of a majority of the Sentinels, also after one is lost; a smaller quorum lets "
+        "a minority declare a healthy primary down",
         "run 3 or 5 Sentinels, and set the quorum to more than half of them",
-        stack_check=redundancy.sentinels,
-        valkey_alone=True,
+        stack_check=redundancy.sentinel_quorum,
+        valkey_only=True,
     ),
     Rule(
         "anti-affinity",
-        "Copies run on nodes of their own.",
-        "copies on one node are lost with it together",
-        f"give the Pods an anti-affinity or a spread constraint with the key {redundancy.HOST}",
+        "A primary and its replicas must run on different nodes.",
+        "if they share a node, one node failure takes down every copy of the data",
+        f"add a Pod anti-affinity or a topology spread constraint with the topologyKey {redundancy.HOST}",
         check=redundancy.anti_affinity,
         parameters={"strength": _STRENGTH},
     ),
     Rule(
         "zone-spread",
-        "Copies run in several zones.",
-        "copies in one zone are lost with it together, and so is a majority of votes",
-        f"give the Pods a spread constraint with the key {redundancy.ZONE}",
+        "A primary and its replicas must be spread across zones.",
+        "if they share a zone, one zone outage takes down every copy of the data and the majority needed for failover",
+        f"add a topology spread constraint with the topologyKey {redundancy.ZONE}",
         check=redundancy.zone_spread,
         parameters={"strength": _STRENGTH},
     ),
     Rule(
         "disruption-budget",
-        "A PodDisruptionBudget takes the Pods.",
-        "a drain of nodes may otherwise take a shard's last copy, or the majority's last vote",
-        "add a PodDisruptionBudget whose selector takes the Pods, with maxUnavailable: 1",
+        "Pods must be covered by a PodDisruptionBudget.",
+        "a node drain can otherwise evict the last copy of a shard, or the majority needed for failover",
+        "add a PodDisruptionBudget that selects the Pods and sets maxUnavailable: 1",
         stack_check=redundancy.disruption_budget,
-        parameters={"maxUnavailable": _number(1, 1, "Pods of an instance that may go at once.")},
+        parameters={"maxUnavailable": _integer(1, 1, "The maximum number of an instance's Pods evicted together.")},
     ),
     Rule(
         "tls",
-        "Servers talk TLS, and nothing else.",
-        "passwords and data otherwise cross the network readable",
-        "declare `tls` for the instance; elsewhere set tls-port and certificates, and `port 0`",
+        "Servers must accept only TLS connections.",
+        "without TLS, passwords and data cross the network in plaintext",
+        "set `tls` for the instance in the stack config. For other workloads, set `tls-port`, the certificate files "
+        "and `port 0`",
         stack_check=access.tls,
-        valkey_alone=True,
+        valkey_only=True,
     ),
     Rule(
         "default-user-closed",
-        "Nobody gets in without a password.",
-        "whoever reaches an open server reads, changes and deletes everything in it",
-        "give the server its password from a Secret, and no user `nopass`",
-        check=users.default_user,
-        stack_check=users.no_password,
-        unseen="what a Secret holds: any but one that is named after certificates may be the password",
-        by_relation=True,
+        "Servers must require a password.",
+        "any client that can reach an open server can read, change and delete all of its data",
+        "provide the server's password from a Secret, and remove `nopass` from its ACL users",
+        check=users.open_users,
+        stack_check=users.missing_password,
+        limitations="the content of Secrets. Any Secret counts as a password unless its name suggests a certificate",
+        includes_related=True,
     ),
     Rule(
         "no-plain-password",
-        "No password stands where anybody reads it.",
-        "configs, ConfigMaps, command lines and environments are read by many, kept in histories, and shown in logs",
-        "put it into a Secret and name that; in a stack config under `auth.passwordSecret`, or by `pulumi config set "
-        "--secret`. Then change the password: it has been read",
+        "Passwords must not appear in plain text.",
+        "stack configs, ConfigMaps, command lines and environment variables are widely readable, and end up in "
+        "version history and logs",
+        "move the password to a Secret (`auth.passwordSecret` in a stack config), or use `pulumi config set "
+        "--secret`. Then rotate the password, because it has been exposed",
         check=passwords.plain_password,
-        unseen="passwords that a script puts together, or pipes into a client; and the other parts of a config key of "
-        "which one is a secret: Pulumi hands none of such a key over",
-        by_relation=True,
+        limitations="passwords that a script assembles or pipes to a client, and structured config values that also "
+        "contain a Pulumi secret",
+        includes_related=True,
     ),
     Rule(
         "pod-security",
-        "Pods meet the `restricted` Pod Security Standard.",
-        "a server that is broken into must not become a node that is broken into",
-        "set the field as the standard asks: https://kubernetes.io/docs/concepts/security/pod-security-standards/",
+        "Pods must meet the `restricted` Pod Security Standard.",
+        "a compromised server must not give an attacker control of the node",
+        "set the field as described in https://kubernetes.io/docs/concepts/security/pod-security-standards/",
         check=pod_security.restricted,
-        parameters={"readOnlyRoot": _flag(default=True, means="Asks for a read-only root as well.")},
+        parameters={"readOnlyRoot": _flag(default=True, description="Also require a read-only root filesystem.")},
     ),
     Rule(
         "network-policy",
-        "A NetworkPolicy lets in who has to, and strangers never on the cluster bus.",
-        "the bus has no password: who reaches it can join the cluster, or merge it with another",
-        "add a NetworkPolicy for ingress that takes the Pods, and opens the bus port to them alone: `cluster-port`, or "
-        f"else the clients' port plus 10000, mostly {network.BUS_PORT}",
+        "A NetworkPolicy must restrict ingress, and the cluster bus must not be open to all sources.",
+        "the cluster bus has no password, so any peer that reaches it can join the cluster or merge it with another",
+        "add an ingress NetworkPolicy that selects the Pods and opens the bus port only to them. The bus port is "
+        f"`cluster-port`, or the client port plus 10000 ({network.BUS_PORT} by default)",
         stack_check=network.network_policy,
     ),
     Rule(
         "exposed-service",
-        "What is reached from outside has TLS and a password.",
-        "NodePorts and load balancers are reached by anybody, and found within minutes",
-        "make the Service a ClusterIP, or give its servers TLS and a password first",
+        "Servers exposed outside the Kubernetes cluster must have TLS and a password.",
+        "NodePorts and load balancers can be publicly reachable, and scanners find open ports within minutes",
+        "use a ClusterIP Service without externalIPs, or first enable TLS and a password on the servers",
         stack_check=access.exposed_service,
-        valkey_alone=True,
-        unseen="who reaches a load balancer of the private network: by its annotations, or because it lets in private "
-        "addresses only, it counts as inside",
+        valkey_only=True,
+        limitations="internal load balancers. A load balancer counts as internal if its annotations mark it so, or if "
+        "loadBalancerSourceRanges has only private addresses",
     ),
     Rule(
         "persistence-retained",
-        "Data is on volumes, and they stay.",
-        "data in memory goes with the last Pod, and a volume that is deleted with its claim can't be brought back",
-        "declare `persistence` with `reclaimPolicy: Retain`. An instance that runs without volumes gets none later: "
-        "make a new one, or exempt it (`exempt` of the profile)",
+        "Data must be stored on persistent volumes that are retained.",
+        "in-memory data is lost with the last Pod, and a volume that is deleted with its PVC cannot be recovered",
+        "set `persistence` with `reclaimPolicy: Retain`. Volumes cannot be added to a running instance: create a new "
+        "instance, or add this one to `exempt` in the profile",
         check=data.retained,
-        stack_check=data.unwritten,
-        by_relation=True,
-        parameters={"required": _flag(default=True, means="Whether there must be volumes at all.")},
+        stack_check=data.persistence_disabled,
+        includes_related=True,
+        parameters={"required": _flag(default=True, description="Require volumes. If false, allow in-memory servers.")},
     ),
     Rule(
         "approved-storage-classes",
-        "Volumes are of an approved storage class.",
-        "a class that nobody has looked at may be slow, not be backed up, or not be able to grow",
-        "name an approved class (`persistence.storageClassName`), which an instance keeps for good, or have this one "
-        "approved (`classes` of the profile)",
+        "Volumes must use an approved StorageClass.",
+        "an unreviewed StorageClass may be slow, or may lack backups or volume expansion",
+        "set `persistence.storageClassName` to an approved class (it cannot be changed later), or add this class to "
+        "`classes` in the profile",
         check=data.storage_classes,
-        by_relation=True,
-        parameters={"classes": _texts([], "Names of classes. Empty: any class.")},
+        includes_related=True,
+        parameters={"classes": _strings([], "The names of the approved classes. An empty list allows any class.")},
     ),
     Rule(
         "protected",
-        "What holds data is protected from deletion.",
-        "a wrong key or a renamed stack otherwise deletes it with the next `up`",
-        "set `protect: true` for the instance (in a program: ResourceOptions(protect=True))",
+        "Resources that hold data must be protected from deletion.",
+        "a mistyped or renamed key can otherwise delete the data on the next `pulumi up`",
+        "set `protect: true` for the instance in the stack config, or ResourceOptions(protect=True) in a program",
         check=data.protected,
-        by_relation=True,
+        includes_related=True,
         parameters={
-            "kinds": _texts(
+            "kinds": _strings(
                 ["StatefulSet", "PersistentVolumeClaim"],
-                "Kinds of objects that are protected.",
+                "The kinds of objects that must be protected.",
                 one_of=_PROTECTABLE,
             )
         },
     ),
     Rule(
         "data-kept",
-        "Nothing that holds data is deleted or replaced.",
-        "a replaced StatefulSet restarts all its Pods at once; a deleted one, or a deleted claim, takes its data along",
-        "take the change back. Where it is meant, name the resource in `allowed` for the one change",
-        stack_check=data.kept,
-        unseen="objects with a name of their own that are replaced for another reason than their fields, like a "
-        "provider that leads to another cluster or `replaceOnChanges`; `protect` stops those. With `--target` it tells "
-        "of all that the program no longer declares, though such a run leaves it",
-        parameters={"allowed": _texts([], "Names of resources that may go; `*` stands for anything.")},
+        "Resources that hold data must not be deleted or replaced.",
+        "replacing a StatefulSet restarts all of its Pods together, and deleting a StatefulSet or a PVC can lose "
+        "its data",
+        "revert the change. If it is intended, add the resource to `allowed` in the profile for this update only",
+        stack_check=data.deleted_or_replaced,
+        needs_previous_state=True,
+        limitations="replacements of explicitly named objects that no field change causes, such as a new provider or "
+        "`replaceOnChanges`; use `protect` for those. With `--target`, the rule also reports removed resources that "
+        "the update would leave in place",
+        parameters={
+            "allowed": _strings([], "The names of resources that may be deleted or replaced. `*` is a wildcard.")
+        },
     ),
     Rule(
         "slots-moved",
-        "One `up` moves a bounded number of slots.",
-        "moving slots costs memory, network and latency while clients are served",
-        "change the layout in smaller steps, or raise `maxSlots` for the one change",
+        "One update must not migrate too many slots.",
+        "slot migration uses memory and bandwidth, and increases latency for clients",
+        "change the layout in smaller steps, or raise `maxSlots` in the profile for this update only",
         check=data.slots_moved,
-        parameters={"maxSlots": _number(8192, 0, "Slots that one `up` may move, of 16384.")},
-        valkey_alone=True,
+        needs_previous_state=True,
+        parameters={"maxSlots": _integer(8192, 0, "The maximum number of slots migrated per update, out of 16384.")},
+        valkey_only=True,
     ),
     Rule(
         "required-labels",
-        "Objects say what they are and who they belong to.",
-        "whoever finds an object at night has to find its owner by its labels",
-        "add the labels to the object's metadata",
+        "Objects must have the required labels.",
+        "on-call engineers and tools use labels to identify an object and its owner",
+        "add the labels to the object's metadata.labels",
         check=metadata.required_labels,
         parameters={
-            "labels": _texts(
+            "labels": _strings(
                 [f"app.kubernetes.io/{label}" for label in ("name", "instance", "managed-by")],
-                "Labels that every object has to have.",
+                "The label keys that every object must have.",
             )
         },
     ),

@@ -1,5 +1,8 @@
-"""Which resources are Valkey's: those of our components, those that are labelled so, those that run
-its server, and those that serve a workload which does."""
+"""Detection of the resources that belong to Valkey.
+
+A resource belongs to Valkey if a `valkey:` component creates it, if it is labeled as Valkey, if it runs a Valkey
+server, or if it serves a workload that does.
+"""
 
 from __future__ import annotations
 
@@ -7,34 +10,34 @@ from collections.abc import Sequence
 from typing import Any
 
 from .model import SCOPE, UNKNOWN, Params, Resource
-from .pods import SERVING, configs_of, pod_labels, pod_spec, takes
-from .reading import at, items, text
-from .servers import server_of, valkeys_in
+from .parsing import as_list, as_str, at
+from .pods import LONG_RUNNING, config_map_names, pod_labels, pod_spec, selects_pods
+from .servers import server_container, valkey_containers
 
 _NAME, _PART_OF = "app.kubernetes.io/name", "app.kubernetes.io/part-of"
-_WORDS = ("valkey",)
-#: What serves Pods that its selector takes, and what serves Pods that name it.
+_VALKEY_NAMES = ("valkey",)
+#: Kinds that select Pods by label, and kinds that Pods refer to by name.
 _SELECTING = ("Service", "NetworkPolicy", "PodDisruptionBudget")
 _MOUNTED = ("ConfigMap", "PersistentVolumeClaim")
-#: What is in no namespace itself, and takes a workload or its data along.
-_AROUND = ("Namespace", "PersistentVolume", "StorageClass")
+#: Cluster-scoped kinds that a workload or its data depends on.
+_CLUSTER_SCOPED = ("Namespace", "PersistentVolume", "StorageClass")
 
 
-def judges_all(params: Params) -> bool:
-    """Whether a rule is asked to judge what isn't Valkey's, too."""
+def applies_to_all(params: Params) -> bool:
+    """Return whether the rule is configured with `scope: all`."""
     return params.get(SCOPE) == "all"
 
 
-def workloads(resources: Sequence[Resource], params: Params) -> list[Resource]:
-    """What runs Valkey, or where that is asked for, whatever runs on."""
-    if judges_all(params):
-        return [one for one in resources if one.kind in SERVING and one.is_kubernetes]
-    return [one for one in resources if server_of(one) is not None]
+def workloads_in_scope(resources: Sequence[Resource], params: Params) -> list[Resource]:
+    """Return the workloads that run Valkey or, with `scope: all`, every long-running workload."""
+    if applies_to_all(params):
+        return [resource for resource in resources if resource.kind in LONG_RUNNING and resource.is_kubernetes]
+    return [resource for resource in resources if server_container(resource) is not None]
 
 
 def is_valkey(resource: Resource) -> bool:
-    """Whether it belongs to Valkey. What others made is never ours by its mere neighbourhood."""
-    if resource.is_ours or resource.type == "pulumi:pulumi:Stack":
+    """Return whether the resource belongs to Valkey by its parent, labels, selector or containers."""
+    if resource.is_from_component or resource.type == "pulumi:pulumi:Stack":
         return True
     if not resource.is_kubernetes:
         return False
@@ -46,23 +49,23 @@ def is_valkey(resource: Resource) -> bool:
         at(selector, "matchLabels"),
         at(resource.props, "spec", "podSelector", "matchLabels"),
     )
-    return any(map(_says_valkey, labels)) or bool(valkeys_in(resource))
+    return any(map(_has_valkey_label, labels)) or bool(valkey_containers(resource))
 
 
 def serves_valkey(resource: Resource, resources: Sequence[Resource]) -> bool:
-    """Whether one of these resources is a Valkey workload that it serves, whatever its own labels are; or brings one.
+    """Return whether the resource serves a Valkey workload in `resources`, or is a Helm release of a Valkey chart.
 
-    That is what selects the workload's Pods, what they mount or take their environment from, and the namespace that
-    they are in. Only what is known counts: an unknown selector, name or namespace makes nothing ours.
+    A resource serves a workload if it selects the Pods, if the Pods mount it or read variables from it, or if it is
+    their Namespace, PersistentVolume or StorageClass. An unknown selector, name or namespace never matches.
     """
     if resource.kind == "Release" and resource.is_kubernetes:
-        return "valkey" in text(at(resource.props, "chart"))
-    if not resource.is_kubernetes or resource.kind not in (*_SELECTING, *_MOUNTED, *_AROUND):
+        return "valkey" in as_str(at(resource.props, "chart"))
+    if not resource.is_kubernetes or resource.kind not in (*_SELECTING, *_MOUNTED, *_CLUSTER_SCOPED):
         return False
     return any(
-        (resource.kind == "StorageClass" or _surely_same_namespace(resource, workload)) and _serves(resource, workload)
+        (resource.kind == "StorageClass" or _known_same_namespace(resource, workload)) and _serves(resource, workload)
         for workload in resources
-        if server_of(workload) is not None and is_valkey(workload)
+        if server_container(workload) is not None and is_valkey(workload)
     )
 
 
@@ -70,23 +73,23 @@ def _serves(resource: Resource, workload: Resource) -> bool:
     if resource.kind == "Namespace":
         return True
     if resource.kind == "StorageClass":
-        templates = items(at(workload.props, "spec", "volumeClaimTemplates"))
-        name = text(at(resource.props, "metadata", "name"))
-        return name in {text(at(one, "spec", "storageClassName")) for one in templates} - {""}
+        templates = as_list(at(workload.props, "spec", "volumeClaimTemplates"))
+        name = as_str(at(resource.props, "metadata", "name"))
+        return name in {as_str(at(template, "spec", "storageClassName")) for template in templates} - {""}
     if resource.kind == "PersistentVolume":
-        return _claims(workload, text(at(resource.props, "spec", "claimRef", "name")))
+        return _mounts_pvc(workload, as_str(at(resource.props, "spec", "claimRef", "name")))
     if resource.kind in _MOUNTED:
-        stated = at(resource.props, "metadata", "name")
-        name = resource.name if stated is None else text(stated)
-        return name in configs_of(workload) if resource.kind == "ConfigMap" else _claims(workload, name)
+        explicit_name = at(resource.props, "metadata", "name")
+        name = resource.name if explicit_name is None else as_str(explicit_name)
+        return name in config_map_names(workload) if resource.kind == "ConfigMap" else _mounts_pvc(workload, name)
     selector = selector_of(resource)
-    return selector is not None and takes(selector, workload) is True
+    return selector is not None and selects_pods(selector, workload) is True
 
 
 def selector_of(resource: Resource) -> Any:
-    """The label selector of what selects Pods; None where it selects none."""
+    """Return the Pod selector of a Service, NetworkPolicy or PodDisruptionBudget, or None if it selects no Pods."""
     if resource.kind == "Service":
-        # An empty one takes nothing: the endpoints are somebody else's to write.
+        # A Service with an empty selector selects no Pods; its EndpointSlices are managed separately.
         selector = at(resource.props, "spec", "selector")
         return {"matchLabels": selector} if selector else None
     if resource.kind == "NetworkPolicy":
@@ -95,30 +98,32 @@ def selector_of(resource: Resource) -> Any:
     return at(resource.props, "spec", "selector")
 
 
-def _claims(workload: Resource, name: str) -> bool:
-    """Whether its Pods mount the claim of this name: one that they name, or one of a StatefulSet's own."""
-    volumes = items(at(pod_spec(workload), "volumes"))
-    if name and name in {text(at(volume, "persistentVolumeClaim", "claimName")) for volume in volumes}:
+def _mounts_pvc(workload: Resource, name: str) -> bool:
+    """Return whether the workload's Pods mount the named PVC, directly or through a volumeClaimTemplate."""
+    volumes = as_list(at(pod_spec(workload), "volumes"))
+    if name and name in {as_str(at(volume, "persistentVolumeClaim", "claimName")) for volume in volumes}:
         return True
-    own, _, ordinal = name.rpartition("-")
-    workload_name = text(at(workload.props, "metadata", "name")) or workload.name
-    templates = items(at(workload.props, "spec", "volumeClaimTemplates")) if workload.kind == "StatefulSet" else []
-    return ordinal.isdigit() and own in {f"{text(at(one, 'metadata', 'name'))}-{workload_name}" for one in templates}
+    prefix, _, ordinal = name.rpartition("-")
+    workload_name = as_str(at(workload.props, "metadata", "name")) or workload.name
+    templates = as_list(at(workload.props, "spec", "volumeClaimTemplates")) if workload.kind == "StatefulSet" else []
+    return ordinal.isdigit() and prefix in {
+        f"{as_str(at(template, 'metadata', 'name'))}-{workload_name}" for template in templates
+    }
 
 
-def _surely_same_namespace(one: Resource, other: Resource) -> bool:
-    places = [_place(each) for each in (one, other)]
-    return UNKNOWN not in places and places[0] == places[1]
+def _known_same_namespace(first: Resource, second: Resource) -> bool:
+    namespaces = [_associated_namespace(resource) for resource in (first, second)]
+    return UNKNOWN not in namespaces and namespaces[0] == namespaces[1]
 
 
-def _place(resource: Resource) -> Any:
-    """The namespace that a resource is in, or is about; None where that is the provider's."""
+def _associated_namespace(resource: Resource) -> Any:
+    """Return the namespace that a resource is in or refers to, or None for the provider's default namespace."""
     if resource.kind == "Namespace":
-        return text(at(resource.props, "metadata", "name")) or UNKNOWN
+        return as_str(at(resource.props, "metadata", "name")) or UNKNOWN
     if resource.kind == "PersistentVolume":
-        return text(at(resource.props, "spec", "claimRef", "namespace")) or UNKNOWN
+        return as_str(at(resource.props, "spec", "claimRef", "namespace")) or UNKNOWN
     return at(resource.props, "metadata", "namespace")
 
 
-def _says_valkey(labels: Any) -> bool:
-    return any(text(at(labels, key)) in _WORDS for key in (_NAME, _PART_OF))
+def _has_valkey_label(labels: Any) -> bool:
+    return any(as_str(at(labels, key)) in _VALKEY_NAMES for key in (_NAME, _PART_OF))

@@ -1,4 +1,4 @@
-"""Which containers run a Valkey server or a Sentinel, told by image and command."""
+"""Detection of the containers that run a Valkey server or a Sentinel, by image, command and name."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from .model import Resource
+from .parsing import as_list, as_str, at, parse_image, script_words
 from .pods import Container, command_of, containers, pod_labels
-from .reading import at, image, items, script_words, text
 
 SERVER = "server"
-#: What a container is called that runs Valkey from an image whose name doesn't say so.
-_CALLED = ("valkey", "valkey-server", "valkey-sentinel")
-#: What images of the server are called, without host and folders: the project's own, and those of the distributors.
+#: Container names that identify Valkey when the image and the command do not.
+_CONTAINER_NAMES = ("valkey", "valkey-server", "valkey-sentinel")
+#: Image names, without registry and path, of the official server and of distributions.
 _SERVER_IMAGE = re.compile(
     r"valkey\d*(-(server|sentinel|cluster|bundle|alpine|debian|ubi\d*|tls|ssl|fips|hardened|\d+(-\w+)?))*"
 )
@@ -21,67 +21,66 @@ _PROGRAM = r"(?:\S*/)?valkey-(?:server|sentinel)"
 _IS_PROGRAM = re.compile(_PROGRAM)
 _SENTINEL = re.compile(r"(?:^|[\s/])valkey-sentinel(?=\s|;|$)|(?:^|\s)--sentinel(?=\s|$)")
 _VARIABLES = r"""(?:\w+=(?:"[^"]*"|'[^']*'|[^\s"']*)\s+)*"""
-#: What starts another program: with options and variables, or as a user.
-_STARTER = (
+#: Wrappers that execute another program, with their options, user and variables.
+_WRAPPER = (
     r"(?:\S*/)?(?:(?:docker-entrypoint\.sh|tini|dumb-init|catatonit|nice|ionice|nohup|numactl|env|setpriv)\s+(?:(?:-\S*|\d+)\s+)*"
     rf"|(?:gosu|su-exec|runuser\s+-u)\s+[^\s;&|]+\s+(?:--\s+)?){_VARIABLES}"
 )
-#: The server at the beginning of a command in a shell's script, or after what starts it.
-_IN_SCRIPT = re.compile(rf"(?:^|[;&|(\n]|\b(?:exec|then|do|else)\s)\s*{_VARIABLES}(?:{_STARTER})*{_PROGRAM}(?=\s|;|$)")
-#: The server as the program that a command runs.
-_STARTED = re.compile(rf"{_VARIABLES}(?:{_STARTER})*{_PROGRAM}(?=\s|$)")
-#: What the server's image also has, and jobs and waiting init containers use it for.
+#: The server as a command in a shell script, optionally behind wrappers.
+_IN_SCRIPT = re.compile(rf"(?:^|[;&|(\n]|\b(?:exec|then|do|else)\s)\s*{_VARIABLES}(?:{_WRAPPER})*{_PROGRAM}(?=\s|;|$)")
+#: The server as a container's command, optionally behind wrappers.
+_AS_COMMAND = re.compile(rf"{_VARIABLES}(?:{_WRAPPER})*{_PROGRAM}(?=\s|$)")
+#: Tools in the server's image. Jobs and init containers use the image to run them.
 _TOOL = r"(?:\S*/)?(?:valkey|redis)-(?:cli|benchmark|check-aof|check-rdb)"
 _IS_TOOL = re.compile(rf"{_TOOL}|(?:\S*/)?(?:sleep|tail)")
 _HAS_TOOL = re.compile(rf"(?:^|[\s;&|(!`]){_TOOL}(?=\s|;|$)")
-#: A script that keeps a container for whoever comes to work in it.
-_RESTS = re.compile(r"\s*(?:exec\s+)?(?:sleep|tail|while|until)\s")
+#: A script that only keeps the container alive, as in a toolbox Pod.
+_IDLE_SCRIPT = re.compile(r"\s*(?:exec\s+)?(?:sleep|tail|while|until)\s")
 
 
-def servers_in(resource: Resource) -> list[Container]:
-    """The containers that run a Valkey server with data, native sidecars too."""
-    return [one for one in valkeys_in(resource) if not _watches(one, resource)]
+def data_containers(resource: Resource) -> list[Container]:
+    """Return the containers, including native sidecars, that run a Valkey server other than a Sentinel."""
+    return [container for container in valkey_containers(resource) if not _runs_sentinel(container, resource)]
 
 
-def sentinels_in(resource: Resource) -> list[Container]:
-    """The containers that run a Sentinel, be it beside a server."""
-    return [one for one in valkeys_in(resource) if _watches(one, resource)]
+def sentinel_containers(resource: Resource) -> list[Container]:
+    """Return the containers that run a Sentinel."""
+    return [container for container in valkey_containers(resource) if _runs_sentinel(container, resource)]
 
 
-def server_of(resource: Resource) -> Any:
-    """The container that runs a Valkey server or a Sentinel; None where there is none.
-
-    Of both in one Pod it is the server: it has the data.
-    """
-    found = [*servers_in(resource), *sentinels_in(resource)]
+def server_container(resource: Resource) -> Any:
+    """Return the spec of the first data container, or else of the first Sentinel container, or None."""
+    found = [*data_containers(resource), *sentinel_containers(resource)]
     return found[0].spec if found else None
 
 
-def valkeys_in(resource: Resource) -> list[Container]:
-    """The containers that go on running a server or a Sentinel."""
+def valkey_containers(resource: Resource) -> list[Container]:
+    """Return the long-running containers that run a Valkey server or a Sentinel."""
     if resource.kind in ("Job", "CronJob"):
         return []
-    running = [one for one in containers(resource) if not one.init or one.sidecar]
-    # An image of any name, started by a script of any name: our own containers are known by theirs.
-    names = (*_CALLED, SERVER, "sentinel") if resource.is_ours else _CALLED
-    named = [one for one in running if text(at(one.spec, "name")) in names]
-    return [one for one in running if runs_server(one.spec)] or named[:1]
+    running = [container for container in containers(resource) if not container.init or container.sidecar]
+    # The components accept any image and start it through a script, so match their containers by name.
+    names = (*_CONTAINER_NAMES, SERVER, "sentinel") if resource.is_from_component else _CONTAINER_NAMES
+    named = [container for container in running if as_str(at(container.spec, "name")) in names]
+    return [container for container in running if runs_server(container.spec)] or named[:1]
 
 
 def runs_server(container: Any) -> bool:
-    """Whether a container runs a Valkey server or a Sentinel, by its image or by its command.
+    """Return whether a container runs a Valkey server or a Sentinel, based on its image and command.
 
-    What is only called after Valkey (an exporter, an operator, a tool) does not, nor what runs a tool of its image.
+    Exporters, operators and containers that run a tool from the server's image do not count.
     """
     words = command_of(container)
-    # What stands further behind is a value: `--server-image valkey-server`, or whom something waits for.
-    by_command = _STARTED.match(" ".join(words)) or any(_IN_SCRIPT.search(word) for word in words if _is_script(word))
-    by_image = _SERVER_IMAGE.fullmatch(image(text(at(container, "image"))).last) and not _is_tool(words)
+    # Match only the program, not an argument as in `--server-image valkey-server`.
+    by_command = _AS_COMMAND.match(" ".join(words)) or any(
+        _IN_SCRIPT.search(word) for word in words if _is_script(word)
+    )
+    by_image = _SERVER_IMAGE.fullmatch(parse_image(as_str(at(container, "image"))).basename) and not _is_tool(words)
     return bool(by_command or by_image)
 
 
 def _is_tool(words: Sequence[str]) -> bool:
-    scripts = (_HAS_TOOL.search(word) or _RESTS.match(word) for word in words if _is_script(word))
+    scripts = (_HAS_TOOL.search(word) or _IDLE_SCRIPT.match(word) for word in words if _is_script(word))
     return any(map(_IS_TOOL.fullmatch, words)) or any(scripts)
 
 
@@ -89,45 +88,45 @@ def _is_script(word: str) -> bool:
     return " " in word or "\n" in word
 
 
-def flags_of(container: Any) -> list[str]:
-    """Command and arguments, with what the server's image adds to them from the environment."""
-    variables = {text(at(one, "name")): text(at(one, "value")) for one in items(at(container, "env"))}
+def server_command(container: Any) -> list[str]:
+    """Return the command and arguments, plus VALKEY_EXTRA_FLAGS, which the official image appends to them."""
+    variables = {as_str(at(var, "name")): as_str(at(var, "value")) for var in as_list(at(container, "env"))}
     return [*command_of(container), *filter(None, [variables.get("VALKEY_EXTRA_FLAGS", "")])]
 
 
-def options_of(server: Any) -> list[str] | None:
-    """The words after the server's program, its file first if it has one; None where that can't be told."""
-    words = [part for word in flags_of(server) for part in (script_words(word) if _is_script(word) else (word,))]
-    started = next((number for number, word in enumerate(words) if _IS_PROGRAM.fullmatch(word)), None)
-    if started is not None:
-        return words[started + 1 :]
-    # The image's own program takes what doesn't name another one.
+def server_arguments(server: Any) -> list[str] | None:
+    """Return the arguments of the server process, or None if they cannot be determined."""
+    words = [part for word in server_command(server) for part in (script_words(word) if _is_script(word) else (word,))]
+    program_index = next((index for index, word in enumerate(words) if _IS_PROGRAM.fullmatch(word)), None)
+    if program_index is not None:
+        return words[program_index + 1 :]
+    # The image's entrypoint starts the server if the first argument is an option or a .conf file.
     first = words[0] if words else "-"
-    own = not items(at(server, "command")) and (first.startswith("-") or first.endswith(".conf"))
-    # Bitnami's reads variables and files of its own.
-    own = own and "bitnami" not in text(at(server, "image"))
-    return words if own else None
+    uses_entrypoint = not as_list(at(server, "command")) and (first.startswith("-") or first.endswith(".conf"))
+    # Bitnami's entrypoint builds the configuration from its own variables and files.
+    uses_entrypoint = uses_entrypoint and "bitnami" not in as_str(at(server, "image"))
+    return words if uses_entrypoint else None
 
 
 def is_sentinel(resource: Resource) -> bool:
-    """Whether its Pods are Sentinels, and no servers with data."""
-    return _is_labelled_sentinel(resource) or bool(sentinels_in(resource) and not servers_in(resource))
+    """Return whether the resource's Pods run only Sentinels."""
+    return _has_sentinel_label(resource) or bool(sentinel_containers(resource) and not data_containers(resource))
 
 
-def _is_labelled_sentinel(resource: Resource) -> bool:
+def _has_sentinel_label(resource: Resource) -> bool:
     return at(pod_labels(resource), "app.kubernetes.io/component") == "sentinel"
 
 
-def _watches(container: Container, resource: Resource) -> bool:
-    """Whether a container that runs Valkey runs a Sentinel."""
-    by_image = image(text(at(container.spec, "image"))).last == "valkey-sentinel"
+def _runs_sentinel(container: Container, resource: Resource) -> bool:
+    """Return whether a Valkey container runs in Sentinel mode."""
+    by_image = parse_image(as_str(at(container.spec, "image"))).basename == "valkey-sentinel"
     by_command = any(_SENTINEL.search(word) for word in command_of(container.spec))
-    by_name = text(at(container.spec, "name")).endswith("sentinel")
-    return by_image or by_command or by_name or _is_labelled_sentinel(resource)
+    by_name = as_str(at(container.spec, "name")).endswith("sentinel")
+    return by_image or by_command or by_name or _has_sentinel_label(resource)
 
 
-def servers(resources: Sequence[Resource]) -> Iterator[Resource]:
-    """The workloads of data servers: what runs Valkey and isn't a Sentinel."""
+def data_workloads(resources: Sequence[Resource]) -> Iterator[Resource]:
+    """Yield the workloads that run a Valkey server other than a Sentinel."""
     for resource in resources:
-        if servers_in(resource):
+        if data_containers(resource):
             yield resource

@@ -1,94 +1,143 @@
-"""The stack as the update found it: fetched from the backend by the CLI, which can read every backend."""
+"""The state of the stack before the update, for rules that compare the old resources with the new ones.
+
+The engine does not pass the previous state to a policy pack, so this module runs `pulumi stack export`. Every failure
+raises StateUnavailableError: treating an unreadable state as empty would let deletions pass.
+"""
 
 from __future__ import annotations
 
 import json
 import os
 import subprocess
+import tempfile
 from collections.abc import Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from enum import Enum
 from pathlib import Path
 from threading import Lock
 from typing import Any
 
-from .model import Resource
+import yaml
 
-_PATIENCE_S = 60
+from .model import Resource, StackName
+from .parsing import as_str, at
+
+_EXPORT_TIMEOUT_S = 60
+_PROJECT_FILES = ("Pulumi.json", "Pulumi.yaml", "Pulumi.yml")
+_PACK_DIRECTORY = Path(__file__).resolve().parent
 
 
-class UnreadableStateError(Exception):
-    """The state can't be told; the message says why. A rule that needs it must not pass."""
+class Reason(Enum):
+    """The reason why the previous state is unavailable. Each value is the fix to show to the user."""
+
+    NO_STACK = "run the pack with `pulumi preview` or `pulumi up`"
+    UNKNOWN_BACKEND = "set PULUMI_BACKEND_URL, or run pulumi in the project directory with the pack inside the project"
+    EXPORT_FAILED = "check that pulumi is on PATH and that `pulumi stack export` succeeds in the same environment"
 
 
-class Before:
-    """The resources of a stack before the update, by URN. Fetching begins with `begin` and is waited for by a call."""
+class StateUnavailableError(Exception):
+    """The previous state cannot be determined. A rule that needs it must not pass."""
 
-    def __init__(self, stack: str, command: Sequence[str] = ("pulumi",)) -> None:
-        """`stack`: `<organization>/<project>/<stack>`; "" where none is being updated."""
+    def __init__(self, reason: Reason, cause: str) -> None:
+        super().__init__(f"cannot read the previous state of the stack\nCause: {cause}\nFix: {reason.value}")
+        self.reason = reason
+
+
+class PreviousState:
+    """The resources of a stack before the update, exported at most once. Thread-safe."""
+
+    def __init__(self, stack: StackName | None, command: Sequence[str] = ("pulumi",)) -> None:
+        """`stack` is None if Pulumi did not name the stack. `command` is the Pulumi CLI."""
         self._stack, self._command = stack, command
         self._lock = Lock()
-        self._process: subprocess.Popen[str] | None = None
-        self._known: Mapping[str, Resource] | None = None
+        self._result: Future[Mapping[str, Resource]] | None = None
 
-    def begin(self) -> None:
-        """Start to fetch, beside what goes on. Idempotent."""
+    def prefetch(self) -> Future[Mapping[str, Resource]]:
+        """Start the export in the background. Idempotent. Errors are raised later, by `resources`."""
         with self._lock:
-            if self._process is not None or self._known is not None or not self._stack:
-                return
-            self._process = subprocess.Popen(
-                [*self._command, "stack", "export", "--stack", self._stack, "--non-interactive"],
+            if self._result is None:
+                executor = ThreadPoolExecutor(max_workers=1)
+                self._result = executor.submit(self._export)
+                executor.shutdown(wait=False)
+            return self._result
+
+    def resources(self) -> Mapping[str, Resource]:
+        """Wait for the export and return the resources by URN. Raises StateUnavailableError."""
+        return self.prefetch().result()
+
+    def _export(self) -> Mapping[str, Resource]:
+        if self._stack is None:
+            raise StateUnavailableError(Reason.NO_STACK, "PULUMI_PROJECT or PULUMI_STACK is not set")
+        try:
+            process = subprocess.run(
+                [*self._command, "stack", "export", "--stack", str(self._stack), "--non-interactive"],
                 stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.PIPE,
-                text=True,
-                cwd=folder_of(os.getppid()),
+                capture_output=True,
+                encoding="utf-8",
+                errors="replace",
+                cwd=export_directory(self._stack.project, os.environ),
                 env={**os.environ, "PULUMI_SKIP_UPDATE_CHECK": "true"},
+                timeout=_EXPORT_TIMEOUT_S,
+                check=False,
             )
-
-    def __call__(self) -> Mapping[str, Resource]:
-        """The resources; none for a stack that has none. Raises UnreadableStateError."""
+        except (OSError, subprocess.TimeoutExpired) as error:
+            raise StateUnavailableError(Reason.EXPORT_FAILED, str(error)) from error
+        if process.returncode:
+            cause = f"`pulumi stack export` exited with code {process.returncode}: {process.stderr.strip()}"
+            raise StateUnavailableError(Reason.EXPORT_FAILED, cause)
         try:
-            self.begin()
-        except OSError as error:
-            raise UnreadableStateError(f"the stack's state could not be read: {error}") from error
-        with self._lock:
-            if self._known is None:
-                self._known = self._fetched()
-            return self._known
-
-    def _fetched(self) -> Mapping[str, Resource]:
-        if self._process is None:
-            return {}
-        try:
-            told, said = self._process.communicate(timeout=_PATIENCE_S)
-        except subprocess.TimeoutExpired as error:
-            self._process.kill()
-            raise UnreadableStateError(f"the stack's state could not be read within {_PATIENCE_S} s") from error
-        if self._process.returncode:
-            raise UnreadableStateError(f"the stack's state could not be read: {said.strip()}")
-        return resources_of(json.loads(told))
+            return parse_export(json.loads(process.stdout))
+        except (ValueError, KeyError, TypeError, AttributeError) as error:
+            cause = f"the output of `pulumi stack export` is not a deployment ({type(error).__name__}: {error})"
+            raise StateUnavailableError(Reason.EXPORT_FAILED, cause) from error
 
 
-def folder_of(pid: int, program: str = "pulumi") -> str | None:
-    """Where the update runs: the nearest of a process and its ancestors that runs `program`.
+def export_directory(project: str, environ: Mapping[str, str], pack_directory: Path = _PACK_DIRECTORY) -> Path:
+    """Return a working directory in which the Pulumi CLI selects the same backend as the running update.
 
-    The `Pulumi.yaml` there may name the backend, and the engine tells a pack nothing of it. None where there is none,
-    or where the system doesn't tell (outside of Linux): then the CLI asks the backend that it is logged in to.
+    The CLI uses PULUMI_BACKEND_URL, then `backend.url` in the project file, then the current login. The engine starts
+    the pack in the pack's own directory and does not pass the project directory. The candidates are therefore the
+    shell's `PWD` and the pack's directory, and a candidate counts only if it is inside a project named `project`.
+
+    Raises StateUnavailableError if PULUMI_BACKEND_URL is not set and the candidates do not determine one backend.
     """
-    while pid > 1:
-        try:
-            name, _, rest = Path(f"/proc/{pid}/stat").read_text().partition("(")[2].rpartition(")")
-            if name == program:
-                return str(Path(f"/proc/{pid}/cwd").readlink())
-            pid = int(rest.split()[1])
-        except OSError:
-            return None
-    return None
+    candidates = [Path(environ["PWD"]), pack_directory] if environ.get("PWD") else [pack_directory]
+    backends: dict[Path, str] = {}
+    for candidate in candidates:
+        root, settings = _enclosing_project(candidate)
+        if at(settings, "name") == project:
+            # A relative `file://` URL depends on the working directory, so keep the shell's if that is the match.
+            backends[root if candidate == pack_directory else candidate] = as_str(at(settings, "backend", "url"))
+    if environ.get("PULUMI_BACKEND_URL"):
+        # The CLI rejects a stack of one project inside the directory of another, so fall back to a neutral directory.
+        return next(iter(backends), Path(tempfile.gettempdir()))
+    if not backends:
+        searched = " or ".join(map(str, candidates))
+        cause = f"the backend is unknown: found no Pulumi.yaml of project {project} in or above {searched}"
+        raise StateUnavailableError(Reason.UNKNOWN_BACKEND, cause)
+    if len(set(backends.values())) > 1:
+        cause = f"two projects named {project} use different backends: {' and '.join(map(str, backends))}"
+        raise StateUnavailableError(Reason.UNKNOWN_BACKEND, cause)
+    return next(iter(backends))
 
 
-def resources_of(export: Mapping[str, Any]) -> dict[str, Resource]:
-    """The resources in an export of a stack. Pure.
+def _enclosing_project(start: Path) -> tuple[Path, Any]:
+    """Return the directory and content of the nearest project file. The content is None if there is no valid one."""
+    for directory in (start, *start.parents):
+        for name in _PROJECT_FILES:
+            try:
+                return directory, yaml.safe_load((directory / name).read_bytes())
+            except FileNotFoundError:
+                continue
+            except (OSError, yaml.YAMLError):
+                return directory, None
+    return start, None
 
-    Left out are those that only wait for their deletion, and those that a program only looks at.
+
+def parse_export(export: Mapping[str, Any]) -> dict[str, Resource]:
+    """Return the resources in the output of `pulumi stack export`, by URN.
+
+    Resources that are pending deletion, and external resources that the program only reads, are omitted.
     """
     entries = (export.get("deployment") or {}).get("resources") or []
     return {

@@ -1,25 +1,25 @@
-"""Writes the rules into policies/README.md; a test says whether they are in step."""
+"""Generator of the rule reference in policies/README.md. A unit test checks that the page is up to date."""
 
 from __future__ import annotations
 
 import json
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 CHECKOUT = Path(__file__).parents[2]
 PAGE = CHECKOUT / "policies" / "README.md"
 sys.path.insert(0, str(CHECKOUT))
 
-from policies.model import COMMON, Rule  # noqa: E402
+from policies.model import COMMON, Parameter, Rule  # noqa: E402
 from policies.rules import RULES  # noqa: E402
 
 ENVIRONMENTS = ("dev", "staging", "prod")
 
 
 def page(text: str) -> str:
-    """The page with its rules written anew."""
+    """Return the page with the section between the markers regenerated."""
     lines = "\n".join(_rules())
     return re.sub(
         r"(<!-- begin rules -->\n).*?(<!-- end -->)",
@@ -31,21 +31,25 @@ def page(text: str) -> str:
 
 def _rules() -> Iterator[str]:
     profiles = {name: json.loads((PAGE.parent / "profiles" / f"{name}.json").read_text()) for name in ENVIRONMENTS}
-    yield "Every rule has " + " and ".join(f"`{name}` ({one.schema['description']})" for name, one in COMMON.items())
+    yield from ("These parameters are common to all rules, except where noted:", "", *_parameters(COMMON))
     for rule in RULES:
-        alone = "; about Valkey alone, so it has no `scope`" if rule.valkey_alone else ""
-        levels = ", ".join(f"{name} {profiles[name][rule.name]['enforcementLevel']}" for name in ENVIRONMENTS)
-        yield from ("", f"### {rule.name}", "", f"{rule.title} *{_kind(rule)}; {levels}{alone}*", "")
+        scope = "; no `scope` parameter" if rule.valkey_only else ""
+        levels = ", ".join(f"{name}: {profiles[name][rule.name]['enforcementLevel']}" for name in ENVIRONMENTS)
+        yield from ("", f"### {rule.name}", "", f"{rule.title} *{_kind(rule)}; {levels}{scope}*", "")
         yield f"- Why: {rule.reason}."
-        yield f"- Do: {rule.remedy}."
-        if rule.unseen:
-            yield f"- Can't judge: {rule.unseen}."
-        for name, parameter in rule.parameters.items():
-            yield f"- `{name}`, by default `{json.dumps(parameter.default)}`: {parameter.schema['description']}"
+        yield f"- Fix: {rule.remedy}{'' if rule.remedy.endswith('/') else '.'}"
+        if rule.limitations:
+            yield f"- Not checked: {rule.limitations}."
+        yield from _parameters(rule.parameters)
+
+
+def _parameters(parameters: Mapping[str, Parameter]) -> Iterator[str]:
+    for name, parameter in parameters.items():
+        yield f"- `{name}` (default `{json.dumps(parameter.default)}`): {parameter.schema['description']}"
 
 
 def _kind(rule: Rule) -> str:
-    return "resource" if rule.check else "stack"
+    return "Resource rule" if rule.check else "Stack rule"
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-# GitHub Actions, as .github/workflows/valkey.yml of your repository. What it needs is in docs/ci.md.
+# GitHub Actions workflow. Copy it to .github/workflows/valkey.yml; see docs/ci.md for the prerequisites.
 name: valkey
 
 on:
@@ -6,7 +6,7 @@ on:
   push:
     branches: [main]
   schedule:
-    - cron: "17 5 * * *"  # drift, once a day
+    - cron: "17 5 * * *"  # daily drift check
 
 permissions:
   contents: read
@@ -14,12 +14,12 @@ permissions:
 env:
   PULUMI_BACKEND_URL: ${{ vars.PULUMI_BACKEND_URL }}
   PULUMI_CONFIG_PASSPHRASE: ${{ secrets.PULUMI_CONFIG_PASSPHRASE }}
-  # For Pulumi's own service. An object store takes its provider's variables here, such as AWS_ACCESS_KEY_ID.
+  # For Pulumi Cloud. For an object store backend, add its credentials instead, such as AWS_ACCESS_KEY_ID.
   PULUMI_ACCESS_TOKEN: ${{ secrets.PULUMI_ACCESS_TOKEN }}
   PULUMI_SKIP_UPDATE_CHECK: "true"
 
 jobs:
-  # What would happen, and whether the environment's rules allow it.
+  # Preview each stack and check it against the environment's policy profile.
   preview:
     if: github.event_name == 'pull_request'
     runs-on: ubuntu-latest
@@ -27,7 +27,7 @@ jobs:
       fail-fast: false
       matrix:
         stack: [dev, staging, prod]
-    # Of its own: nobody has to approve what writes nothing.
+    # A separate environment, so that previews do not wait for deployment approvals.
     environment: ${{ matrix.stack }}-preview
     env:
       STACK: ${{ matrix.stack }}
@@ -37,7 +37,7 @@ jobs:
       - uses: actions/setup-python@v6
         with: {python-version: "3.13", cache: pip}
       - run: python -m pip install --require-hashes -r requirements.txt
-      - uses: pulumi/actions@v6  # without a command it installs the CLI
+      - uses: pulumi/actions@v6  # without `command`, the action only installs the CLI
       - name: write the kubeconfig
         run: |
           umask 077
@@ -48,8 +48,8 @@ jobs:
           pulumi preview --stack "$STACK" --non-interactive
           --policy-pack policies --policy-pack-config "policies/profiles/$STACK.json"
 
-  # One environment after the other: the next begins when the one before it is in the declared state. In each, one push goes after
-  # the other; of those that wait only the newest does, and a dropped one goes no further. Nothing is cancelled half way.
+  # Deploy dev, staging and prod in order; each starts after the previous one succeeds. A running deployment is never
+  # canceled. Of the runs queued for an environment, only the newest continues.
   dev:
     if: github.event_name == 'push'
     runs-on: ubuntu-latest
@@ -94,7 +94,7 @@ jobs:
       KUBECONFIG_CONTENT: ${{ secrets.KUBECONFIG_CONTENT }}
     steps: *deploy
 
-  # Whether what runs is still what was deployed, and that what main declares. Changes nothing; fails where it isn't so.
+  # Fail if the live resources differ from the Pulumi state or from the main branch. Changes nothing.
   drift:
     if: github.event_name == 'schedule'
     runs-on: ubuntu-latest

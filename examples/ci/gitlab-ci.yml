@@ -1,4 +1,4 @@
-# GitLab CI, as .gitlab-ci.yml of your repository. What it needs is in docs/ci.md.
+# GitLab CI pipeline. Copy it to .gitlab-ci.yml; see docs/ci.md for the prerequisites.
 stages: [preview, dev, staging, prod, drift]
 
 .pulumi:
@@ -14,7 +14,7 @@ stages: [preview, dev, staging, prod, drift]
     - . .venv/bin/activate
     - python -m pip install --require-hashes -r requirements.txt
 
-# What would happen, and whether the environment's rules allow it.
+# Preview each stack and check it against the environment's policy profile.
 preview:
   extends: .pulumi
   stage: preview
@@ -23,20 +23,20 @@ preview:
   parallel:
     matrix:
       - STACK: [dev, staging, prod]
-  # Of its own: on a protected environment only who may deploy can run a job, also one that writes nothing.
+  # A separate environment, because only deployers can run jobs in a protected one, even read-only jobs.
   environment: {name: $STACK-preview, action: prepare}
   script:
     - >-
       pulumi preview --stack "$STACK" --non-interactive
       --policy-pack policies --policy-pack-config "policies/profiles/$STACK.json"
 
-# One environment after the other: the next begins when the one before it is in the declared state.
+# Deploy dev, staging and prod in order; each starts after the previous one succeeds.
 .up:
   extends: .pulumi
   rules:
     - if: $CI_PIPELINE_SOURCE == "push" && $CI_COMMIT_BRANCH == $CI_DEFAULT_BRANCH
   environment: {name: $STACK}
-  # Never two at once, and never cancelled half way: the next one would have to wait for the first one's lock.
+  # Run one deployment per stack at a time and never cancel it: an interrupted update leaves the stack locked.
   resource_group: $STACK
   interruptible: false
   script:
@@ -59,7 +59,7 @@ up-prod:
   stage: prod
   variables: {STACK: prod}
 
-# Whether what runs is still what was deployed, and that what main declares. Changes nothing; fails where it isn't so.
+# Fail if the live resources differ from the Pulumi state or from the main branch. Changes nothing.
 drift:
   extends: .pulumi
   stage: drift

@@ -1,1 +1,1 @@
-"""What the rules look for: pure functions from resources to findings, one module for each subject."""
+"""The checks behind the rules: pure functions from resources to violations, with one module per topic."""

@@ -1,4 +1,4 @@
-"""What is reached, and how: encryption, and Services that lead in from outside."""
+"""Checks for TLS and for Services that are exposed outside the Kubernetes cluster."""
 
 from __future__ import annotations
 
@@ -6,105 +6,103 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from ..configuration import configuration
-from ..model import Finding, Params, Resource, Surroundings
-from ..pods import INSTANCE_LABEL, containers, once, same_namespace, takes
-from ..ports import plain_port, ports_behind, stated_port, talks_tls
-from ..reading import at, items, mapping, text, whole
+from ..model import Context, Params, Resource, Violation
+from ..parsing import as_int, as_list, as_map, as_str, at
+from ..pods import INSTANCE_LABEL, containers, once_per_instance, same_namespace, selects_pods
+from ..ports import configured_port, has_tls_port, plaintext_port, target_ports
 from ..scope import selector_of
-from ..servers import sentinels_in, servers, servers_in
-from ..servers import server_of as server_container
-from .users import has_password, is_closed, opening, settings_of
+from ..server_config import server_settings
+from ..servers import data_containers, data_workloads, sentinel_containers, server_container
+from .users import find_open_user, has_password, known_directives, secures_default_user
 
-#: By which annotations a load balancer is one of the private network, at the large clouds.
+_EXTERNAL_TYPES = ("NodePort", "LoadBalancer")
+#: Annotations that make a load balancer internal on the major cloud providers.
 _INTERNAL = re.compile(
     r"load-?balancer.*=(internal|intranet|private)$|(?=.*load-?balancer)(?=.*internal).*=true$", re.IGNORECASE
 )
 _PRIVATE = ("10.", "192.168.", "100.64.", *(f"172.{number}." for number in range(16, 32)), "fd", "fc")
 
 
-def tls(resources: Sequence[Resource], params: Params, _: Surroundings) -> Iterator[Finding]:
-    """Servers that talk in plaintext."""
-    yield from once(_plaintext(resources), params)
+def tls(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
+    """Report servers that accept plaintext connections."""
+    yield from once_per_instance(_tls_violations(resources), params)
 
 
-def _plaintext(resources: Sequence[Resource]) -> Iterator[Finding]:
-    for workload in servers(resources):
-        for server in servers_in(workload):
-            encrypted = talks_tls(workload, resources, server.spec)
+def _tls_violations(resources: Sequence[Resource]) -> Iterator[Violation]:
+    for workload in data_workloads(resources):
+        for server in data_containers(workload):
+            encrypted = has_tls_port(workload, resources, server.spec)
             if encrypted is False:
-                yield Finding(workload, "its servers don't listen for TLS (tls-port is 0)")
-            elif encrypted and plain_port(workload, resources, server.spec):
-                yield Finding(workload, "its servers listen in plaintext beside TLS (port isn't 0)")
+                yield Violation(workload, "TLS is disabled (tls-port is 0 or not set)")
+            elif encrypted and plaintext_port(workload, resources, server.spec):
+                yield Violation(workload, "the plaintext port is open in addition to TLS (port is not 0)")
 
 
-def exposed_service(resources: Sequence[Resource], _params: Params, _: Surroundings) -> Iterator[Finding]:
-    """Services that let the world in, without encryption or without a password."""
-    for service in (one for one in resources if one.kind == "Service" and one.is_kubernetes):
-        how = text(at(service.props, "spec", "type"))
-        if how not in ("NodePort", "LoadBalancer") and not items(at(service.props, "spec", "externalIPs")):
+def exposed_service(resources: Sequence[Resource], _params: Params, _: Context) -> Iterator[Violation]:
+    """Report Services that expose a server externally without TLS or without a password."""
+    for service in (resource for resource in resources if resource.kind == "Service" and resource.is_kubernetes):
+        service_type = as_str(at(service.props, "spec", "type"))
+        if service_type not in _EXTERNAL_TYPES and not as_list(at(service.props, "spec", "externalIPs")):
             continue
-        if how == "LoadBalancer" and _is_internal(service):
+        if service_type == "LoadBalancer" and _is_internal(service):
             continue
-        selector = selector_of(service) or _of_its_instance(service)
-        behind = (
+        selector = selector_of(service) or _instance_selector(service)
+        backends = (
             workload
             for workload in resources
             if server_container(workload) is not None
             and selector
             and same_namespace(service, workload)
-            and takes(selector, workload)
-            and _leads_to_server(service, workload, resources)
+            and selects_pods(selector, workload)
+            and _may_target_server(service, workload, resources)
         )
-        for workload in behind:
-            settings = list(settings_of(workload, resources))
-            lacking = [
-                word
-                for word, missing in (
-                    ("TLS", talks_tls(workload, resources) is False or _opens_plaintext(service, workload, resources)),
-                    (
-                        "a password",
-                        not (has_password(workload) or is_closed(settings)) or opening(settings),
-                    ),
-                )
-                if missing
-            ]
-            if lacking:
-                what = how or "Service with external addresses"
-                yield Finding(service, f"is a {what} without {' and without '.join(lacking)}")
+        for workload in backends:
+            if missing := " and without ".join(_missing_protections(service, workload, resources)):
+                exposure = service_type if service_type in _EXTERNAL_TYPES else "externalIPs"
+                yield Violation(service, f"exposes the server through {exposure} without {missing}")
                 break
 
 
+def _missing_protections(service: Resource, workload: Resource, resources: Sequence[Resource]) -> Iterator[str]:
+    if has_tls_port(workload, resources) is False or _targets_plaintext_port(service, workload, resources):
+        yield "TLS"
+    directives = list(known_directives(workload, resources))
+    if not (has_password(workload) or secures_default_user(directives)) or find_open_user(directives):
+        yield "a password"
+
+
 def _is_internal(service: Resource) -> bool:
-    """Whether a load balancer is one of the private network: by its annotations, or by whom it lets in."""
-    notes = mapping(at(service.props, "metadata", "annotations"))
-    ranges = items(at(service.props, "spec", "loadBalancerSourceRanges"))
-    by_note = any(_INTERNAL.search(f"{key}={value}") for key, value in notes.items())
-    return by_note or (bool(ranges) and all(text(one).startswith(_PRIVATE) for one in ranges))
+    """Return whether a load balancer is internal, based on its annotations or its source ranges."""
+    annotations = as_map(at(service.props, "metadata", "annotations"))
+    ranges = as_list(at(service.props, "spec", "loadBalancerSourceRanges"))
+    annotated = any(_INTERNAL.search(f"{key}={value}") for key, value in annotations.items())
+    return annotated or (bool(ranges) and all(as_str(cidr).startswith(_PRIVATE) for cidr in ranges))
 
 
-def _of_its_instance(service: Resource) -> Any:
-    """Whom a Service without a selector may lead to, whoever writes its endpoints: the Pods of its instance."""
+def _instance_selector(service: Resource) -> Any:
+    """Return a selector for the Pods of the Service's instance, the assumed backends of a selectorless Service."""
     instance = at(service.props, "metadata", "labels", INSTANCE_LABEL)
-    return {"matchLabels": {INSTANCE_LABEL: instance}} if text(instance) else None
+    return {"matchLabels": {INSTANCE_LABEL: instance}} if as_str(instance) else None
 
 
-def _opens_plaintext(service: Resource, workload: Resource, resources: Sequence[Resource]) -> bool:
-    """Whether a Service is known to lead to the port on which its servers talk plaintext beside TLS."""
-    plain = plain_port(workload, resources)
-    return bool(plain) and plain in ports_behind(service, workload)
+def _targets_plaintext_port(service: Resource, workload: Resource, resources: Sequence[Resource]) -> bool:
+    """Return whether a Service is known to target the server's plaintext port."""
+    plain = plaintext_port(workload, resources)
+    return bool(plain) and plain in target_ports(service, workload)
 
 
-def _leads_to_server(service: Resource, workload: Resource, resources: Sequence[Resource]) -> bool:
-    """Whether a Service may lead to the server: not where each of its ports is one that another container declares."""
-    servers_names = {text(at(one.spec, "name")) for one in (*servers_in(workload), *sentinels_in(workload))}
-    others = {
-        whole(at(port, "containerPort"))
-        for container in containers(workload)
-        if text(at(container.spec, "name")) not in servers_names
-        for port in items(at(container.spec, "ports"))
+def _may_target_server(service: Resource, workload: Resource, resources: Sequence[Resource]) -> bool:
+    """Return whether a Service may target the server, that is, unless it targets only ports of other containers."""
+    server_names = {
+        as_str(at(server.spec, "name")) for server in (*data_containers(workload), *sentinel_containers(workload))
     }
-    settings = configuration(workload, resources) or {}
-    own = {stated_port(settings, "port", 6379), stated_port(settings, "tls-port", 0)}
-    aims = ports_behind(service, workload)
-    return not aims or any(aim not in others or aim in own for aim in aims)
+    other_ports = {
+        as_int(at(port, "containerPort"))
+        for container in containers(workload)
+        if as_str(at(container.spec, "name")) not in server_names
+        for port in as_list(at(container.spec, "ports"))
+    }
+    settings = server_settings(workload, resources) or {}
+    server_ports = {configured_port(settings, "port", 6379), configured_port(settings, "tls-port", 0)}
+    targets = target_ports(service, workload)
+    return not targets or any(target not in other_ports or target in server_ports for target in targets)

@@ -1,4 +1,4 @@
-"""What keeps data: volumes, what happens to them, and changes that would lose what is there."""
+"""Checks for persistence, volume retention, and changes that delete or migrate data."""
 
 from __future__ import annotations
 
@@ -6,19 +6,19 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from ..configuration import configuration
-from ..model import UNKNOWN, Finding, Params, Resource, Surroundings
-from ..pods import SERVING, once, pod_spec
-from ..reading import at, is_vague, items, text
-from ..servers import is_sentinel, servers, servers_in
+from ..model import UNKNOWN, Context, Params, Resource, Violation
+from ..parsing import as_list, as_str, at, has_unknown
+from ..pods import LONG_RUNNING, once_per_instance, pod_spec
+from ..server_config import server_settings
+from ..servers import data_containers, data_workloads, is_sentinel
 from .resources import is_persistent, may_be_persistent
 
-#: Written by the component on the claims that it declares, since an object in Kubernetes has no other word for it.
+#: The components record `persistence.reclaimPolicy` in this annotation, because a PVC has no such field.
 RECLAIM_ANNOTATION = "valkeyctl/reclaim-policy"
-_NAMES = (("metadata", "name"), ("metadata", "namespace"))
-#: What holds data, or takes it along, and the fields of its spec that nobody may change: Pulumi replaces the object,
-#: even where the new word is only the default.
-_KEEPS: Mapping[str, tuple[tuple[str, ...], ...]] = {
+_NAME_FIELDS = (("metadata", "name"), ("metadata", "namespace"))
+#: The kinds that hold data, with their immutable fields. Pulumi replaces the object when one of these changes, even
+#: from unset to its default value.
+_IMMUTABLE_FIELDS: Mapping[str, tuple[tuple[str, ...], ...]] = {
     "Namespace": (),
     "PersistentVolume": (),
     "StatefulSet": (
@@ -38,111 +38,115 @@ _KEEPS: Mapping[str, tuple[tuple[str, ...], ...]] = {
 TOPOLOGY = "pulumi-python:dynamic/valkey:Topology"
 
 
-def retained(resource: Resource, params: Params, _: Surroundings) -> Iterator[Finding]:
-    """Data that lives in memory only, and volumes that go with what used them."""
-    if resource.kind in SERVING and servers_in(resource):
+def retained(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
+    """Report servers without a persistent volume, and volumes that are deleted with their workload or PVC."""
+    if resource.kind in LONG_RUNNING and data_containers(resource):
         if params["required"] and not may_be_persistent(resource):
-            yield Finding(resource, "its servers keep their data in memory only: there is no volume")
+            yield Violation(resource, "keeps its data in memory only: the server has no persistent volume")
         policy = at(resource.props, "spec", "persistentVolumeClaimRetentionPolicy")
         for when in ("whenDeleted", "whenScaled"):
             if at(policy, when) == "Delete":
-                yield Finding(resource, f"deletes its volume claims (persistentVolumeClaimRetentionPolicy.{when})")
+                yield Violation(resource, f"deletes its PVCs (persistentVolumeClaimRetentionPolicy.{when}: Delete)")
     elif resource.kind == "PersistentVolumeClaim" and resource.is_kubernetes:
         if at(resource.props, "metadata", "annotations", RECLAIM_ANNOTATION) == "Delete":
-            yield Finding(resource, "is deleted with its instance (reclaimPolicy: Delete)")
+            yield Violation(resource, "is deleted with its instance (reclaimPolicy: Delete)")
     elif resource.kind in ("StorageClass", "PersistentVolume"):
         field = "reclaimPolicy" if resource.kind == "StorageClass" else "persistentVolumeReclaimPolicy"
-        stated = at(resource.props, *(("spec", field) if resource.kind == "PersistentVolume" else (field,)))
-        # A class that says nothing deletes.
+        reclaim_policy = at(resource.props, *(("spec", field) if resource.kind == "PersistentVolume" else (field,)))
+        # The default reclaimPolicy of a StorageClass is Delete.
         by_default = (
-            resource.kind == "StorageClass" and stated is None and bool(text(at(resource.props, "provisioner")))
+            resource.kind == "StorageClass"
+            and reclaim_policy is None
+            and bool(as_str(at(resource.props, "provisioner")))
         )
-        if stated in ("Delete", "Recycle") or by_default:
-            yield Finding(resource, f"lets volumes go with their claims ({field}: {stated or 'Delete'})")
+        if reclaim_policy in ("Delete", "Recycle") or by_default:
+            yield Violation(
+                resource, f"does not retain data when a PVC is deleted ({field}: {reclaim_policy or 'Delete'})"
+            )
 
 
-def unwritten(resources: Sequence[Resource], params: Params, _: Surroundings) -> Iterator[Finding]:
-    """Servers that have a volume and never write their data to it."""
+def persistence_disabled(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
+    """Report servers that have a persistent volume but have both RDB and AOF disabled."""
     found = (
-        Finding(workload, 'its servers write nothing to their volume (save "" and appendonly no)')
-        for workload in servers(resources)
-        if params["required"] and is_persistent(workload) and _writes_nothing(configuration(workload, resources) or {})
+        Violation(workload, 'has a volume, but RDB and AOF are disabled (save "" and appendonly no)')
+        for workload in data_workloads(resources)
+        if params["required"]
+        and is_persistent(workload)
+        and _writes_nothing(server_settings(workload, resources) or {})
     )
-    yield from once(found, params)
+    yield from once_per_instance(found, params)
 
 
 def _writes_nothing(settings: Mapping[str, Sequence[str]]) -> bool:
     return list(settings.get("save", ())) == [""] and list(settings.get("appendonly", ["no"]))[:1] != ["yes"]
 
 
-def storage_classes(resource: Resource, params: Params, _: Surroundings) -> Iterator[Finding]:
-    """Volumes of another class than the approved ones."""
+def storage_classes(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
+    """Report PVCs and PVC templates that do not use an approved StorageClass."""
     approved: Sequence[str] = params["classes"]
     if not approved or not resource.is_kubernetes:
         return
     specs = [at(resource.props, "spec")] if resource.kind == "PersistentVolumeClaim" else []
     if resource.kind == "StatefulSet":
-        specs = [at(template, "spec") for template in items(at(resource.props, "spec", "volumeClaimTemplates"))]
-    volumes = items(at(pod_spec(resource), "volumes"))
+        specs = [at(template, "spec") for template in as_list(at(resource.props, "spec", "volumeClaimTemplates"))]
+    volumes = as_list(at(pod_spec(resource), "volumes"))
     specs += [at(volume, "ephemeral", "volumeClaimTemplate", "spec") for volume in volumes]
     for spec in specs:
         name = at(spec, "storageClassName")
-        # Without a class, by its name, it is one that somebody has chosen.
-        chosen = name == "" and at(spec, "volumeName") not in (None, "")
-        if spec is None or name is UNKNOWN or name in approved or chosen:
+        # An empty class with a volumeName binds the PVC to one specific, existing volume.
+        statically_bound = name == "" and at(spec, "volumeName") not in (None, "")
+        if spec is None or name is UNKNOWN or name in approved or statically_bound:
             continue
-        by_default = (
-            "volumes without a class" if name == "" else "the cluster's default storage class, whichever that is"
-        )
-        what = f"storage class {name}" if name else by_default
-        yield Finding(resource, f"takes {what}, and approved are only {', '.join(approved)}")
+        unnamed = "no StorageClass" if name == "" else "the default StorageClass"
+        used = f"StorageClass {name}" if name else unnamed
+        yield Violation(resource, f"uses {used}; approved classes: {', '.join(approved)}")
 
 
-def protected(resource: Resource, params: Params, _: Surroundings) -> Iterator[Finding]:
-    """What a slip could delete."""
+def protected(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
+    """Report objects of the configured kinds that lack Pulumi's `protect` option. Sentinels hold no data."""
     if resource.is_kubernetes and resource.kind in params["kinds"] and not (resource.protect or is_sentinel(resource)):
-        yield Finding(resource, "isn't protected from deletion (Pulumi's option protect)")
+        yield Violation(resource, "is not protected from deletion (Pulumi's protect option is not set)")
 
 
-def kept(resources: Sequence[Resource], params: Params, surroundings: Surroundings) -> Iterator[Finding]:
-    """Changes that delete or replace what holds data. A claim that Pulumi retains is no loss."""
-    now = {alias: resource for resource in resources for alias in resource.aliases}
-    now |= {resource.urn: resource for resource in resources}
-    for urn, old in surroundings.before().items():
-        if old.kind not in _KEEPS or not old.is_kubernetes or is_sentinel(old) or _allowed(old, params):
+def deleted_or_replaced(resources: Sequence[Resource], params: Params, context: Context) -> Iterator[Violation]:
+    """Report resources that hold data and would be deleted or replaced. Deletions with retainOnDelete pass."""
+    current = {alias: resource for resource in resources for alias in resource.aliases}
+    current |= {resource.urn: resource for resource in resources}
+    for urn, old in context.previous_state().items():
+        if old.kind not in _IMMUTABLE_FIELDS or not old.is_kubernetes or is_sentinel(old) or _allowed(old, params):
             continue
-        new = now.get(urn)
+        new = current.get(urn)
         if new is None:
             if not old.retained:
-                yield Finding(old, "would be deleted, and what it holds with it")
-        elif fields := list(_replacing(old, new)):
-            yield Finding(new, f"would be replaced, all its Pods or its data at once ({', '.join(fields)} changed)")
+                yield Violation(old, "would be deleted, which can lose its data")
+        elif fields := list(_changed_immutable_fields(old, new)):
+            yield Violation(new, f"would be replaced because {', '.join(fields)} changed")
 
 
-def slots_moved(resource: Resource, params: Params, surroundings: Surroundings) -> Iterator[Finding]:
-    """Layouts that move more slots in one `up` than was agreed on."""
+def slots_moved(resource: Resource, params: Params, context: Context) -> Iterator[Violation]:
+    """Report a slot layout change that migrates more than `maxSlots` slots."""
     if resource.type != TOPOLOGY:
         return
     planned = at(resource.props, "layout")
-    old = surroundings.before().get(resource.urn)
-    if old is None or planned is UNKNOWN or is_vague(planned) or not isinstance(planned, Mapping):
+    old = context.previous_state().get(resource.urn)
+    if old is None or planned is UNKNOWN or has_unknown(planned) or not isinstance(planned, Mapping):
         return
-    known = at(old.props, "planned_layout") or at(old.props, "layout")
-    moved = slots_that_move(_layout(known), _layout(planned))
+    previous = at(old.props, "planned_layout") or at(old.props, "layout")
+    moved = count_migrated_slots(_parse_layout(previous), _parse_layout(planned))
     if moved > params["maxSlots"]:
-        yield Finding(resource, f"would move {moved} slots in one `up`, and at most {params['maxSlots']} may")
+        yield Violation(resource, f"would migrate {moved} slots in one update; the limit is {params['maxSlots']}")
 
 
-def slots_that_move(old: Mapping[str, frozenset[int]], new: Mapping[str, frozenset[int]]) -> int:
-    """How many slots have another shard afterwards. A slot that nobody had moves nowhere."""
+def count_migrated_slots(old: Mapping[str, frozenset[int]], new: Mapping[str, frozenset[int]]) -> int:
+    """Count the slots that change shards. Previously unassigned slots do not count."""
     before = {slot: shard for shard, slots in old.items() for slot in slots}
     return sum(before.get(slot, shard) != shard for shard, slots in new.items() for slot in slots)
 
 
-def _layout(layout: Any) -> dict[str, frozenset[int]]:
-    """Shard → its slots, from `{"s0": "0-5460,7000", …}`."""
+def _parse_layout(layout: Any) -> dict[str, frozenset[int]]:
+    """Parse a layout such as `{"s0": "0-5460,7000"}` into the set of slots of each shard."""
     shards: Mapping[str, Any] = layout if isinstance(layout, Mapping) else {}
-    return {str(shard): frozenset(_slots(text(ranges))) for shard, ranges in shards.items()}
+    return {str(shard): frozenset(_slots(as_str(ranges))) for shard, ranges in shards.items()}
 
 
 def _slots(ranges: str) -> Iterator[int]:
@@ -152,27 +156,33 @@ def _slots(ranges: str) -> Iterator[int]:
 
 
 def _allowed(resource: Resource, params: Params) -> bool:
-    return resource.is_called(params["allowed"])
+    return resource.matches_name(params["allowed"])
 
 
-def _replacing(old: Resource, new: Resource) -> Iterator[str]:
-    """The fixed fields that were declared otherwise."""
-    for path in (*_NAMES, *_KEEPS[old.kind]):
+def _changed_immutable_fields(old: Resource, new: Resource) -> Iterator[str]:
+    """Yield the immutable fields that differ, except those that are unknown or listed in ignoreChanges."""
+    for path in (*_NAME_FIELDS, *_IMMUTABLE_FIELDS[old.kind]):
         field = ".".join(path)
-        was, is_ = at(old.props, *path), at(new.props, *path)
+        old_value, new_value = at(old.props, *path), at(new.props, *path)
         if any(field == ignored or field.startswith(f"{ignored}.") for ignored in new.ignore_changes):
             continue
-        if is_vague(was) or is_vague(is_) or any(at(one.props, path[0]) is None for one in (old, new)):
+        if (
+            has_unknown(old_value)
+            or has_unknown(new_value)
+            or any(at(version.props, path[0]) is None for version in (old, new))
+        ):
             continue
-        # A name that isn't declared is the provider's to give.
-        if _said(was) != _said(is_) and (path not in _NAMES or (was and is_)):
+        # The provider chooses a name or namespace that the program omits.
+        if _without_empty(old_value) != _without_empty(new_value) and (
+            path not in _NAME_FIELDS or (old_value and new_value)
+        ):
             yield field
 
 
-def _said(value: Any) -> Any:
-    """A value without what says nothing: null, and what is empty."""
+def _without_empty(value: Any) -> Any:
+    """Return the value with nulls and empty collections normalized away."""
     if isinstance(value, Mapping):
-        return {key: said for key, part in value.items() if (said := _said(part)) is not None} or None
+        return {key: cleaned for key, part in value.items() if (cleaned := _without_empty(part)) is not None} or None
     if isinstance(value, list):
-        return [_said(part) for part in value] or None
+        return [_without_empty(part) for part in value] or None
     return value

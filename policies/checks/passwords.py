@@ -1,4 +1,4 @@
-"""Passwords where anybody reads them."""
+"""Checks for plaintext passwords."""
 
 from __future__ import annotations
 
@@ -6,66 +6,69 @@ import json
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from ..configuration import texts_of
-from ..model import Finding, Params, Resource, Surroundings
-from ..plaintext import holds_secret, in_command, in_data, in_file
+from ..model import Context, Params, Resource, Violation
+from ..parsing import as_list, as_map, as_str, at
+from ..password_scan import contains_password, scan_command, scan_data, scan_file
 from ..pods import command_of, containers, pod_spec
-from ..reading import at, items, mapping, text
+from ..server_config import text_entries
 
 
-def plain_password(resource: Resource, _params: Params, surroundings: Surroundings) -> Iterator[Finding]:
-    """Passwords where anybody reads them. None is ever repeated."""
+def plain_password(resource: Resource, _params: Params, context: Context) -> Iterator[Violation]:
+    """Report passwords in the stack config, Helm values, ConfigMaps, command lines and environment variables.
+
+    A violation names the location of the password and never includes the password.
+    """
     if resource.type == "pulumi:pulumi:Stack":
-        for key in _plain_keys(surroundings.config):
-            yield Finding(resource, f"the stack config holds {key} in plain text")
-    for path in in_data("", dict(mapping(at(resource.props, "values")))) if resource.kind == "Release" else ():
-        yield Finding(resource, f"its chart's values hold {path.removeprefix('.')} in plain text")
+        for key in _plain_keys(context.config):
+            yield Violation(resource, f"the stack config has {key} in plain text")
+    for path in scan_data("", dict(as_map(at(resource.props, "values")))) if resource.kind == "Release" else ():
+        yield Violation(resource, f"the Helm values have {path.removeprefix('.')} in plain text")
     for file, content in _entries(resource):
-        for name in dict.fromkeys(in_file(file, content)):
-            by = f" ({name})" if name else ""
-            yield Finding(resource, f"{file} holds a password in plain text{by}")
+        for name in dict.fromkeys(scan_file(file, content)):
+            location = f" ({name})" if name else ""
+            yield Violation(resource, f"{file} contains a password in plain text{location}")
     for container in containers(resource):
-        for option in dict.fromkeys(option for words in _commands(container.spec) for option in in_command(words)):
-            yield Finding(resource, f"{container.where} has a password on its command line ({option})")
-        for variable in items(at(container.spec, "env")):
-            name, value = text(at(variable, "name")), text(at(variable, "value"))
-            if holds_secret(name, value) and value not in _secret_names(resource):
-                yield Finding(resource, f"{container.where} has a password in its environment ({name})")
+        for option in dict.fromkeys(option for words in _commands(container.spec) for option in scan_command(words)):
+            yield Violation(resource, f"{container.label} has a password on its command line ({option})")
+        for variable in as_list(at(container.spec, "env")):
+            name, value = as_str(at(variable, "name")), as_str(at(variable, "value"))
+            if contains_password(name, value) and value not in _secret_names(resource):
+                yield Violation(resource, f"{container.label} has a password in its environment ({name})")
 
 
 def _commands(container: Any) -> Iterator[list[str]]:
-    """All that is run in a container: its own command, and those of its probes and hooks."""
+    """Yield the container's command, and the commands of its probes and lifecycle hooks."""
     yield command_of(container)
     hooks = [at(container, "lifecycle", hook) for hook in ("postStart", "preStop")]
     probes = [at(container, f"{probe}Probe") for probe in ("liveness", "readiness", "startup")]
-    for one in (*hooks, *probes):
-        yield [str(word) for word in items(at(one, "exec", "command"))]
+    for handler in (*hooks, *probes):
+        yield [str(word) for word in as_list(at(handler, "exec", "command"))]
 
 
-def server_texts(resource: Resource) -> Iterator[tuple[str, str]]:
-    """The files of a ConfigMap that may be the server's: its configuration and its users, whatever they are called."""
+def server_config_files(resource: Resource) -> Iterator[tuple[str, str]]:
+    """Yield (name, content) of each ConfigMap entry that can be a server config file or an ACL file."""
     for file, content in _entries(resource):
         if file.endswith((".conf", ".acl")) or "\n" in content or content.startswith(("user ", "requirepass ")):
             yield file, content
 
 
 def _entries(resource: Resource) -> Iterator[tuple[str, str]]:
-    """The known entries of a ConfigMap."""
+    """Yield the text entries of the resource if it is a ConfigMap."""
     if resource.kind == "ConfigMap" and resource.is_kubernetes:
-        yield from texts_of(resource).items()
+        yield from text_entries(resource).items()
 
 
 def _secret_names(resource: Resource) -> set[str]:
-    """The names of the Secrets that the Pods mount: an agent may be told which one it is."""
-    volumes = items(at(pod_spec(resource), "volumes"))
-    return {text(at(volume, "secret", "secretName")) for volume in volumes}
+    """Return the names of the mounted Secrets. A variable that holds such a name is not a password."""
+    volumes = as_list(at(pod_spec(resource), "volumes"))
+    return {as_str(at(volume, "secret", "secretName")) for volume in volumes}
 
 
 def _plain_keys(config: Mapping[str, str]) -> Iterator[str]:
-    """The paths in a stack config whose name says password and whose value is text."""
+    """Yield the paths in the stack config that hold a plaintext password."""
     for key, value in sorted(config.items()):
         try:
             loaded: Any = json.loads(value)
         except ValueError:
             loaded = value
-        yield from in_data(key, loaded)
+        yield from scan_data(key, loaded)

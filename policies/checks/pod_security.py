@@ -1,13 +1,16 @@
-"""The `restricted` Pod Security Standard, as Kubernetes defines it, for Linux Pods."""
+"""Checks for the `restricted` Pod Security Standard.
+
+See https://kubernetes.io/docs/concepts/security/pod-security-standards/
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Any
 
-from ..model import UNKNOWN, Finding, Params, Resource, Surroundings
+from ..model import UNKNOWN, Context, Params, Resource, Violation
+from ..parsing import as_int, as_list, as_map, as_str, at, has_unknown
 from ..pods import Container, containers, pod_spec
-from ..reading import at, is_vague, items, mapping, text, whole
 
 _VOLUMES = frozenset(
     {
@@ -43,81 +46,84 @@ _SYSCTLS = frozenset(
 )
 
 
-def restricted(resource: Resource, params: Params, _: Surroundings) -> Iterator[Finding]:
-    """Everything in which the Pods are less than restricted, each with its field."""
+def restricted(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
+    """Report each field of the Pod spec that violates the standard."""
     spec = pod_spec(resource)
     if spec is None or spec is UNKNOWN:
         return
-    found = [*_pod(spec), *(wrong for one in containers(resource) for wrong in _container(one, spec, params))]
-    for wrong in found:
-        yield Finding(resource, wrong)
+    found = [
+        *_pod_problems(spec),
+        *(problem for container in containers(resource) for problem in _container_problems(container, spec, params)),
+    ]
+    for problem in found:
+        yield Violation(resource, problem)
 
 
-def _pod(spec: Any) -> Iterator[str]:
+def _pod_problems(spec: Any) -> Iterator[str]:
     for field in ("hostNetwork", "hostPID", "hostIPC"):
         if at(spec, field) is True:
-            yield f"its Pods share the node's namespace ({field})"
-    for sysctl in items(at(spec, "securityContext", "sysctls")):
-        if (name := text(at(sysctl, "name"))) and name not in _SYSCTLS:
-            yield f"its Pods set a sysctl that isn't safe ({name})"
-    for volume in items(at(spec, "volumes")):
-        kinds = [key for key, value in mapping(volume).items() if key != "name" and value is not None]
+            yield f"the Pod shares a host namespace ({field})"
+    for sysctl in as_list(at(spec, "securityContext", "sysctls")):
+        if (name := as_str(at(sysctl, "name"))) and name not in _SYSCTLS:
+            yield f"the Pod sets an unsafe sysctl ({name})"
+    for volume in as_list(at(spec, "volumes")):
+        kinds = [key for key, value in as_map(volume).items() if key != "name" and value is not None]
         for kind in kinds:
             if kind not in _VOLUMES:
-                yield f"its Pods mount a volume of the kind {kind} ({text(at(volume, 'name'))})"
+                yield f"volume {as_str(at(volume, 'name'))} has the disallowed type {kind}"
 
 
-def _container(container: Container, spec: Any, params: Params) -> Iterator[str]:
-    own, pods = at(container.spec, "securityContext"), at(spec, "securityContext")
-    if is_vague(own) or is_vague(pods):
+def _container_problems(container: Container, spec: Any, params: Params) -> Iterator[str]:
+    container_context, pod_context = at(container.spec, "securityContext"), at(spec, "securityContext")
+    if has_unknown(container_context) or has_unknown(pod_context):
         return
-    where = container.where
-    if at(own, "privileged") is True:
-        yield f"{where} is privileged"
-    if at(own, "allowPrivilegeEscalation") is not False:
-        yield f"{where} may gain privileges (allowPrivilegeEscalation isn't false)"
-    capabilities = at(own, "capabilities")
-    if "ALL" not in items(at(capabilities, "drop")):
-        yield f"{where} keeps capabilities (capabilities.drop lacks ALL)"
-    if set(map(str, items(at(capabilities, "add")))) - {"NET_BIND_SERVICE"}:
-        yield f"{where} adds capabilities"
-    if _either(own, pods, "runAsNonRoot") is not True:
-        yield f"{where} may run as root (runAsNonRoot isn't true)"
-    if whole(_either(own, pods, "runAsUser")) == 0:
-        yield f"{where} runs as root (runAsUser is 0)"
-    if text(at(_either(own, pods, "seccompProfile"), "type")) not in _SECCOMP:
-        yield f"{where} has no seccomp profile (seccompProfile.type)"
-    yield from _kernel(where, own, pods)
-    yield from (f"{where} calls another host ({field})" for field in _hosts(container.spec))
-    if params["readOnlyRoot"] and at(own, "readOnlyRootFilesystem") is not True:
-        yield f"{where} may write to its root (readOnlyRootFilesystem isn't true)"
-    if any(at(port, "hostPort") for port in items(at(container.spec, "ports"))):
-        yield f"{where} takes a port of its node (hostPort)"
+    label = container.label
+    if at(container_context, "privileged") is True:
+        yield f"{label} is privileged"
+    if at(container_context, "allowPrivilegeEscalation") is not False:
+        yield f"{label} allows privilege escalation (allowPrivilegeEscalation is not false)"
+    capabilities = at(container_context, "capabilities")
+    if "ALL" not in as_list(at(capabilities, "drop")):
+        yield f"{label} keeps capabilities (capabilities.drop lacks ALL)"
+    if set(map(str, as_list(at(capabilities, "add")))) - {"NET_BIND_SERVICE"}:
+        yield f"{label} adds capabilities other than NET_BIND_SERVICE (capabilities.add)"
+    if _effective(container_context, pod_context, "runAsNonRoot") is not True:
+        yield f"{label} may run as root (runAsNonRoot is not true)"
+    if as_int(_effective(container_context, pod_context, "runAsUser")) == 0:
+        yield f"{label} runs as root (runAsUser is 0)"
+    if as_str(at(_effective(container_context, pod_context, "seccompProfile"), "type")) not in _SECCOMP:
+        yield f"{label} has no seccomp profile (seccompProfile.type)"
+    yield from _isolation_problems(label, container_context, pod_context)
+    yield from (f"{label} sets the host of a probe or hook ({field})" for field in _host_fields(container.spec))
+    if params["readOnlyRoot"] and at(container_context, "readOnlyRootFilesystem") is not True:
+        yield f"{label} has a writable root filesystem (readOnlyRootFilesystem is not true)"
+    if any(at(port, "hostPort") for port in as_list(at(container.spec, "ports"))):
+        yield f"{label} binds a port on the node (hostPort)"
 
 
-def _hosts(container: Any) -> Iterator[str]:
-    """The probes and hooks that name a host, and so may reach what only the node does."""
-    places = [(f"{probe}Probe",) for probe in ("liveness", "readiness", "startup")]
-    for place in (*places, ("lifecycle", "postStart"), ("lifecycle", "preStop")):
-        for way in ("httpGet", "tcpSocket"):
-            if text(at(container, *place, way, "host")):
-                yield ".".join((*place, way, "host"))
+def _host_fields(container: Any) -> Iterator[str]:
+    """Yield the path of each `host` field in probes and hooks. The kubelet connects to that host from the node."""
+    probes = [(f"{probe}Probe",) for probe in ("liveness", "readiness", "startup")]
+    for path in (*probes, ("lifecycle", "postStart"), ("lifecycle", "preStop")):
+        for action in ("httpGet", "tcpSocket"):
+            if as_str(at(container, *path, action, "host")):
+                yield ".".join((*path, action, "host"))
 
 
-def _kernel(where: str, own: Any, pods: Any) -> Iterator[str]:
-    """What keeps a container apart from its node, turned off."""
-    if at(_either(own, pods, "windowsOptions"), "hostProcess") is True:
-        yield f"{where} runs as a process of its node (windowsOptions.hostProcess)"
-    if at(own, "procMount") not in (None, "", "Default"):
-        yield f"{where} sees what is hidden in /proc (procMount)"
-    if at(_either(own, pods, "appArmorProfile"), "type") not in _APP_ARMOR:
-        yield f"{where} turns AppArmor off (appArmorProfile.type)"
-    selinux = _either(own, pods, "seLinuxOptions")
-    if text(at(selinux, "type")) not in _SELINUX_TYPES or text(at(selinux, "user")) or text(at(selinux, "role")):
-        yield f"{where} runs with an SELinux context of its own (seLinuxOptions)"
+def _isolation_problems(label: str, container_context: Any, pod_context: Any) -> Iterator[str]:
+    """Yield a message for each setting that weakens the container's isolation from the node."""
+    if at(_effective(container_context, pod_context, "windowsOptions"), "hostProcess") is True:
+        yield f"{label} runs as a host process (windowsOptions.hostProcess)"
+    if at(container_context, "procMount") not in (None, "", "Default"):
+        yield f"{label} unmasks /proc (procMount)"
+    if at(_effective(container_context, pod_context, "appArmorProfile"), "type") not in _APP_ARMOR:
+        yield f"{label} disables AppArmor (appArmorProfile.type)"
+    selinux = _effective(container_context, pod_context, "seLinuxOptions")
+    if as_str(at(selinux, "type")) not in _SELINUX_TYPES or as_str(at(selinux, "user")) or as_str(at(selinux, "role")):
+        yield f"{label} sets a custom SELinux context (seLinuxOptions)"
 
 
-def _either(own: Any, pods: Any, field: str) -> Any:
-    """A container's own word counts, else its Pod's."""
-    stated = at(own, field)
-    return at(pods, field) if stated is None else stated
+def _effective(container_context: Any, pod_context: Any, field: str) -> Any:
+    """Return a field of the container's securityContext, falling back to the Pod's."""
+    value = at(container_context, field)
+    return at(pod_context, field) if value is None else value

@@ -1,4 +1,4 @@
-"""Copies and votes: replicas, Sentinels, where they run, how many may go at once."""
+"""Checks for replica counts, Sentinel quorum, Pod placement and PodDisruptionBudgets."""
 
 from __future__ import annotations
 
@@ -6,283 +6,317 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from ..configuration import configuration, configuration_lines
-from ..model import UNKNOWN, Finding, Params, Resource, Surroundings
-from ..pods import REPLICATED, instance_of, namespace_of, once, pod_labels, pod_spec, same_namespace, takes
-from ..reading import at, is_vague, items, mapping, selects, text, whole
-from ..scope import workloads
-from ..servers import is_sentinel, sentinels_in, servers_in
+from ..model import UNKNOWN, Context, Params, Resource, Violation
+from ..parsing import as_int, as_list, as_map, as_str, at, has_unknown, selects
+from ..pods import (
+    REPLICATED,
+    instance_of,
+    namespace_of,
+    once_per_instance,
+    pod_labels,
+    pod_spec,
+    same_namespace,
+    selects_pods,
+)
+from ..scope import workloads_in_scope
+from ..server_config import server_directives, server_settings
+from ..servers import data_containers, is_sentinel, sentinel_containers
 
-#: Our own resource, which tells the Sentinels their quorum.
+#: The dynamic resource that configures the quorum of the Sentinels.
 DATASET = "pulumi-python:dynamic/valkey:Dataset"
 HOST, ZONE = "kubernetes.io/hostname", "topology.kubernetes.io/zone"
 PRIMARY, REPLICA = "primary", "replica"
-#: What charts call the parts of a dataset that are workloads of their own, and under which label.
-_PARTS = {
+#: Label values that Helm charts use when the primary and the replicas are separate workloads.
+_ROLES = {
     **dict.fromkeys((PRIMARY, "leader", "master"), PRIMARY),
     **dict.fromkeys((REPLICA, "replicas", "follower", "slave"), REPLICA),
 }
-_PART = re.compile(rf"[-_]?\b({'|'.join(_PARTS)})\b")
-_PART_LABELS = ("app.kubernetes.io/component", "component", "app.kubernetes.io/role", "role")
-#: Labels by which each Pod of a workload differs from its others.
-OF_ONE_POD = ("apps.kubernetes.io/pod-index", "statefulset.kubernetes.io/pod-name")
+_ROLE_WORD = re.compile(rf"[-_]?\b({'|'.join(_ROLES)})\b")
+_ROLE_LABELS = ("app.kubernetes.io/component", "component", "app.kubernetes.io/role", "role")
+#: Labels that are unique to each Pod of a StatefulSet.
+_PER_POD_LABELS = ("apps.kubernetes.io/pod-index", "statefulset.kubernetes.io/pod-name")
 
 
-def replicas(resource: Resource, params: Params, _: Surroundings) -> Iterator[Finding]:
-    """Data of which there are too few copies. A StatefulSet is a shard, or the whole of a dataset.
+def replicas(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
+    """Report a workload with too few replicas, where the workload is one shard or one replication group.
 
-    One without any Pod is paused, and serves nothing: how many copies there are is judged when they come back.
+    A workload with zero Pods is paused, and is checked when it is scaled up again.
     """
-    if _has_data(resource) and not _part(resource) and at(resource.props, "spec", "replicas") is not None:
-        yield from _too_few(resource, members(resource), params)
+    if _has_data(resource) and not _role(resource) and at(resource.props, "spec", "replicas") is not None:
+        yield from _too_few_replicas(resource, pod_count(resource), params)
 
 
-def replicas_apart(resources: Sequence[Resource], params: Params, _: Surroundings) -> Iterator[Finding]:
-    """The same where the primary and its replicas are workloads of their own."""
-    for workload in (one for one in resources if _has_data(one) and not _part(one) and not one.is_ours):
-        if at(workload.props, "spec", "replicas") is None and not _is_scaled(workload, resources):
-            yield from _too_few(workload, members(workload), params)
-        yield from _too_few_for_a_cluster(workload, resources, params)
-    parts = [one for one in resources if _has_data(one) and _part(one)]
-    for workload in parts:
-        others = [one for one in parts if _part(one) != _part(workload) and _of_one_instance(one, workload)]
-        counts = [members(one) for one in (workload, *others)]
-        if (_part(workload) == PRIMARY or not others) and counts[0] and None not in counts:
-            yield from _too_few(workload, sum(filter(None, counts)), params)
+def replicas_across_workloads(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
+    """Report the cases of too few replicas that depend on other resources.
+
+    These are a workload that omits `spec.replicas` and has no autoscaler, a whole cluster in one workload, and a
+    primary and replicas in separate workloads.
+    """
+    for workload in resources:
+        if not _has_data(workload) or _role(workload) or workload.is_from_component:
+            continue
+        if at(workload.props, "spec", "replicas") is None and not _is_autoscaled(workload, resources):
+            yield from _too_few_replicas(workload, pod_count(workload), params)
+        yield from _too_few_cluster_pods(workload, resources, params)
+    with_role = [other for other in resources if _has_data(other) and _role(other)]
+    for workload in with_role:
+        others = [
+            other for other in with_role if _role(other) != _role(workload) and _same_replication_group(other, workload)
+        ]
+        counts = [pod_count(other) for other in (workload, *others)]
+        if (_role(workload) == PRIMARY or not others) and counts[0] and None not in counts:
+            yield from _too_few_replicas(workload, sum(filter(None, counts)), params)
 
 
-def _too_few_for_a_cluster(workload: Resource, resources: Sequence[Resource], params: Params) -> Iterator[Finding]:
-    """A whole cluster in one workload has three primaries at least, of which each needs its copies."""
-    settings, count, least = configuration(workload, resources) or {}, members(workload), params["minReplicas"]
+def _too_few_cluster_pods(workload: Resource, resources: Sequence[Resource], params: Params) -> Iterator[Violation]:
+    """Report a workload that runs a whole cluster but has too few Pods for three primaries and their replicas."""
+    settings, count, minimum = server_settings(workload, resources) or {}, pod_count(workload), params["minReplicas"]
     alone = not any(
-        one is not workload and _has_data(one) and instance_of(one) == instance_of(workload) for one in resources
+        other is not workload and _has_data(other) and instance_of(other) == instance_of(workload)
+        for other in resources
     )
-    in_one = alone and instance_of(workload) is not None and settings.get("cluster-enabled") == ["yes"]
-    if in_one and least and count and 3 <= count < 3 * (1 + least):
-        asked = f"{least} replica{'s' if least > 1 else ''} of each"
-        yield Finding(workload, f"has {count} Pods for 3 primaries, and with {asked} a cluster has {3 * (1 + least)}")
+    is_whole_cluster = alone and instance_of(workload) is not None and settings.get("cluster-enabled") == ["yes"]
+    if is_whole_cluster and minimum and count and 3 <= count < 3 * (1 + minimum):
+        needed = f"3 primaries with minReplicas {minimum} need {3 * (1 + minimum)}"
+        yield Violation(workload, f"runs a cluster of {count} Pods; {needed}")
 
 
-def _is_scaled(workload: Resource, resources: Sequence[Resource]) -> bool:
-    """Whether an autoscaler says how many Pods there are."""
-    name = text(at(workload.props, "metadata", "name")) or workload.name
+def _is_autoscaled(workload: Resource, resources: Sequence[Resource]) -> bool:
+    """Return whether a HorizontalPodAutoscaler may target the workload."""
+    name = as_str(at(workload.props, "metadata", "name")) or workload.name
     return any(
-        one.kind == "HorizontalPodAutoscaler"
-        and at(one.props, "spec", "scaleTargetRef", "name") in (name, UNKNOWN)
-        and same_namespace(one, workload)
-        for one in resources
+        resource.kind == "HorizontalPodAutoscaler"
+        and at(resource.props, "spec", "scaleTargetRef", "name") in (name, UNKNOWN)
+        and same_namespace(resource, workload)
+        for resource in resources
     )
 
 
 def _has_data(resource: Resource) -> bool:
-    return resource.kind in REPLICATED and bool(servers_in(resource))
+    return resource.kind in REPLICATED and bool(data_containers(resource))
 
 
-def _part(resource: Resource) -> str:
-    """Which part of a dataset a workload of others is, where that has several: by the label that charts give it."""
-    said = () if resource.is_ours else (text(at(pod_labels(resource), label)) for label in _PART_LABELS)
-    return next((_PARTS[one] for one in said if one in _PARTS), "")
+def _role(resource: Resource) -> str:
+    """Return PRIMARY or REPLICA if a chart labels the workload with a fixed role, otherwise an empty string."""
+    values = () if resource.is_from_component else (as_str(at(pod_labels(resource), label)) for label in _ROLE_LABELS)
+    return next((_ROLES[value] for value in values if value in _ROLES), "")
 
 
-def _of_one_instance(one: Resource, other: Resource) -> bool:
-    """Whether all that tells two workloads apart is which part of a dataset they are."""
-    labels = [mapping(pod_labels(each)) for each in (one, other)]
-    vague = {key for each in labels for key, value in each.items() if value is UNKNOWN}
-    own, others = (
-        {key: _PART.sub("", text(value)) for key, value in each.items() if key not in vague} for each in labels
+def _same_replication_group(first: Resource, second: Resource) -> bool:
+    """Return whether two workloads are in the same namespace and their Pod labels differ only in the role."""
+    labels = [as_map(pod_labels(item)) for item in (first, second)]
+    unknown_keys = {key for item in labels for key, value in item.items() if value is UNKNOWN}
+    first_labels, second_labels = (
+        {key: _ROLE_WORD.sub("", as_str(value)) for key, value in item.items() if key not in unknown_keys}
+        for item in labels
     )
-    return own == others and same_namespace(one, other)
+    return first_labels == second_labels and same_namespace(first, second)
 
 
-def _too_few(resource: Resource, count: int | None, params: Params) -> Iterator[Finding]:
-    least = params["minReplicas"]
-    if count and count - 1 < least:
+def _too_few_replicas(resource: Resource, count: int | None, params: Params) -> Iterator[Violation]:
+    minimum = params["minReplicas"]
+    if count and count - 1 < minimum:
         copies = "no replica" if count == 1 else f"{count - 1} replica{'s' if count > 2 else ''}"
-        yield Finding(resource, f"has {copies} beside the primary, and at least {least} are asked for")
+        yield Violation(resource, f"the primary has {copies}; the minimum is {minimum}")
 
 
-def sentinels(resources: Sequence[Resource], _params: Params, _: Surroundings) -> Iterator[Finding]:
-    """Sentinels that can't decide, or that can decide without a majority; none at all are those of a pause."""
-    for dataset in (one for one in resources if one.type == DATASET):
+def sentinel_quorum(resources: Sequence[Resource], _params: Params, _: Context) -> Iterator[Violation]:
+    """Report an even or too small number of Sentinels, and a quorum that is not a majority. Zero means paused."""
+    for dataset in (item for item in resources if item.type == DATASET):
         sentinel = at(dataset.props, "sentinel")
-        count, quorum = whole(at(sentinel, "replicas")), whole(at(sentinel, "quorum"))
+        count, quorum = as_int(at(sentinel, "replicas")), as_int(at(sentinel, "quorum"))
         if count is not None and quorum is not None:
-            yield from _of_a_minority(dataset, count, quorum)
-    watchers = [one for one in resources if sentinels_in(one)]
-    for workload in watchers:
-        watching = sentinels_in(workload)
-        # Some may run beside servers, and some alone, to have a majority.
-        those = [one for one in watchers if one is workload or _watch_together(one, workload)]
-        counts = [members(one) for one in those]
+            yield from _quorum_violations(dataset, count, quorum)
+    with_sentinels = [item for item in resources if sentinel_containers(item)]
+    for workload in with_sentinels:
+        sentinels = sentinel_containers(workload)
+        # One group can span workloads, for example sidecars of the servers plus a standalone tiebreaker.
+        group = [item for item in with_sentinels if item is workload or _same_sentinel_group(item, workload)]
+        counts = [pod_count(item) for item in group]
         count = 0 if None in counts else sum(filter(None, counts))
-        if not count or those[0] is not workload:
+        if not count or group[0] is not workload:
             continue
         if count < 3 or count % 2 == 0:
-            yield Finding(workload, f"there are {count} Sentinels; an odd number, at least 3, can outvote a lost one")
-        lines = configuration_lines(workload, resources, watching[0].spec) or []
-        for quorum in (one for name, words in lines if name == "sentinel" for one in _quorums(words)):
-            yield from _of_a_minority(workload, count, quorum)
+            yield Violation(workload, f"the Sentinel count is {count}; it must be odd and at least 3")
+        lines = server_directives(workload, resources, sentinels[0].spec) or []
+        for quorum in (item for name, words in lines if name == "sentinel" for item in _quorums(words)):
+            yield from _quorum_violations(workload, count, quorum)
 
 
-def _watch_together(one: Resource, other: Resource) -> bool:
-    return instance_of(one) is not None and instance_of(one) == instance_of(other) and not one.is_ours
+def _same_sentinel_group(first: Resource, second: Resource) -> bool:
+    return instance_of(first) is not None and instance_of(first) == instance_of(second) and not first.is_from_component
 
 
-def _of_a_minority(resource: Resource, count: int, quorum: int) -> Iterator[Finding]:
+def _quorum_violations(resource: Resource, count: int, quorum: int) -> Iterator[Violation]:
     if not count // 2 < quorum <= count:
-        yield Finding(resource, f"the quorum is {quorum}, and a majority of {count} is {count // 2 + 1}")
+        yield Violation(resource, f"the quorum is {quorum}; it must be between {count // 2 + 1} and {count}")
 
 
-def anti_affinity(resource: Resource, params: Params, _: Surroundings) -> Iterator[Finding]:
-    """Copies that may all run on one node."""
+def anti_affinity(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
+    """Report workloads that can have all of their Pods scheduled on one node."""
     if _is_spread_out(resource, params, HOST) is False:
-        yield Finding(resource, f"nothing{_strictly(params)} keeps its Pods on nodes of their own ({HOST})")
+        yield Violation(resource, f"no {_constraint(params)} spreads its Pods across nodes ({HOST})")
 
 
-def zone_spread(resource: Resource, params: Params, _: Surroundings) -> Iterator[Finding]:
-    """Copies that may all run in one zone."""
+def zone_spread(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
+    """Report workloads that can have all of their Pods scheduled in one zone."""
     if _is_spread_out(resource, params, ZONE) is False:
-        yield Finding(resource, f"nothing{_strictly(params)} spreads its Pods over zones ({ZONE})")
+        yield Violation(resource, f"no {_constraint(params)} spreads its Pods across zones ({ZONE})")
 
 
-def disruption_budget(resources: Sequence[Resource], params: Params, _: Surroundings) -> Iterator[Finding]:
-    """Workloads that a drain may take down whole."""
-    yield from once(_budgets(resources, params), params)
+def disruption_budget(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
+    """Report workloads without a PodDisruptionBudget, and budgets that allow too many evictions."""
+    yield from once_per_instance(_budget_violations(resources, params), params)
 
 
-def _budgets(resources: Sequence[Resource], params: Params) -> Iterator[Finding]:
-    most = params["maxUnavailable"]
-    budgets = [one for one in resources if one.kind == "PodDisruptionBudget" and one.is_kubernetes]
-    # A primary whose replicas are a workload of their own isn't alone, either.
-    copied = [one for one in workloads(resources, params) if _has_copies(one) or (_part(one) and members(one))]
-    taken: dict[str, list[Resource]] = {}
-    for workload in copied:
-        known = [(one, _takes(one, workload)) for one in budgets if same_namespace(one, workload)]
-        if not any(taking is not False for _one, taking in known):
-            yield Finding(workload, "no PodDisruptionBudget takes its Pods")
-        for budget in (one for one, taking in known if taking):
-            taken.setdefault(budget.urn, []).append(workload)
-    # Each shard may have a budget of its own: then one Pod of each may go, and the majority with them.
-    together: dict[object, list[Resource]] = {}
-    for budget in (one for one in budgets if one.urn in taken):
-        together.setdefault(_whose(budget, taken[budget.urn]), []).append(budget)
-    for those in together.values():
-        pods = [sum(members(workload) or 0 for workload in taken[budget.urn]) for budget in those]
-        counts = [_may_go(at(budget.props, "spec"), of) for budget, of in zip(those, pods, strict=True)]
-        if (count := sum(filter(None, counts))) > most:
-            others = f", together with {' and '.join(one.name for one in those[1:])}," if len(those) > 1 else ""
-            yield Finding(those[0], f"lets{others} {count} of {sum(pods)} Pods go at once, and at most {most} may")
+def _budget_violations(resources: Sequence[Resource], params: Params) -> Iterator[Violation]:
+    maximum = params["maxUnavailable"]
+    budgets = [item for item in resources if item.kind == "PodDisruptionBudget" and item.is_kubernetes]
+    # A single-Pod workload also needs a budget if its primary or replicas are in another workload.
+    replicated = [
+        item
+        for item in workloads_in_scope(resources, params)
+        if _has_multiple_pods(item) or (_role(item) and pod_count(item))
+    ]
+    covered: dict[str, list[Resource]] = {}
+    for workload in replicated:
+        matches = [(item, _budget_selects(item, workload)) for item in budgets if same_namespace(item, workload)]
+        if not any(selected is not False for _budget, selected in matches):
+            yield Violation(workload, "no PodDisruptionBudget selects its Pods")
+        for budget in (item for item, selected in matches if selected):
+            covered.setdefault(budget.urn, []).append(workload)
+    # Add up the budgets of an instance: one budget per shard allows one eviction in every shard simultaneously.
+    groups: dict[object, list[Resource]] = {}
+    for budget in (item for item in budgets if item.urn in covered):
+        groups.setdefault(_budget_group(budget, covered[budget.urn]), []).append(budget)
+    for group in groups.values():
+        pods = [sum(pod_count(workload) or 0 for workload in covered[budget.urn]) for budget in group]
+        counts = [
+            _allowed_disruptions(at(budget.props, "spec"), total) for budget, total in zip(group, pods, strict=True)
+        ]
+        if (count := sum(filter(None, counts))) > maximum:
+            others = f" together with {', '.join(item.name for item in group[1:])}" if len(group) > 1 else ""
+            allowed = f"allows {count} of {sum(pods)} Pods to be unavailable{others}"
+            yield Violation(group[0], f"{allowed}; the limit is {maximum}")
 
 
-def _whose(budget: Resource, workloads: Sequence[Resource]) -> object:
-    """What is the same for the budgets of one instance's servers, and for those of its Sentinels."""
+def _budget_group(budget: Resource, workloads: Sequence[Resource]) -> object:
+    """Return a key that groups budgets by instance, with the servers and the Sentinels in separate groups."""
     instance = instance_of(workloads[0])
     return budget.urn if instance is None else (instance, is_sentinel(workloads[0]))
 
 
-def _takes(budget: Resource, workload: Resource) -> bool | None:
-    """Whether a budget takes the workload's Pods. Without a selector it takes none, and an empty one takes all."""
+def _budget_selects(budget: Resource, workload: Resource) -> bool | None:
+    """Return whether a budget selects the workload's Pods, or None if unknown. A missing selector selects none."""
     spec = at(budget.props, "spec")
     if spec is None or spec is UNKNOWN:
         return None
     selector = at(spec, "selector")
-    return False if selector is None else takes(selector, workload)
+    return False if selector is None else selects_pods(selector, workload)
 
 
-def _may_go(spec: Any, pods: int) -> int | None:
-    """How many of the Pods a budget lets go at once; None where that isn't known. One that says nothing lets all go."""
-    most, least = at(spec, "maxUnavailable"), at(spec, "minAvailable")
-    if most is not None:
-        return _share(most, pods)
-    stay = 0 if least is None else _share(least, pods)
-    return None if stay is None else max(0, pods - stay)
+def _allowed_disruptions(spec: Any, pods: int) -> int | None:
+    """Return how many of `pods` Pods a budget allows to be unavailable, or None if unknown. The default is all."""
+    maximum, minimum = at(spec, "maxUnavailable"), at(spec, "minAvailable")
+    if maximum is not None:
+        return _int_or_percent(maximum, pods)
+    must_remain = 0 if minimum is None else _int_or_percent(minimum, pods)
+    return None if must_remain is None else max(0, pods - must_remain)
 
 
-def _share(stated: Any, pods: int) -> int | None:
-    """A number of Pods, or a percentage of them, which Kubernetes rounds up."""
-    per_cent = text(stated).removesuffix("%")
-    if text(stated).endswith("%") and per_cent.isdecimal():
-        return -(-pods * int(per_cent) // 100)
-    return whole(stated)
+def _int_or_percent(value: Any, pods: int) -> int | None:
+    """Resolve a count or a percentage of `pods`. Kubernetes rounds percentages up."""
+    percent = as_str(value).removesuffix("%")
+    if as_str(value).endswith("%") and percent.isdecimal():
+        return -(-pods * int(percent) // 100)
+    return as_int(value)
 
 
-def members(resource: Resource) -> int | None:
-    """How many Pods it has; None where that isn't known: a DaemonSet has as many as there are nodes."""
+def pod_count(resource: Resource) -> int | None:
+    """Return the workload's number of Pods, or None if it is unknown, as for a DaemonSet."""
     if resource.kind not in (*REPLICATED, "Pod"):
         return None
-    stated = at(resource.props, "spec", "replicas")
-    if at(resource.props, "spec") is None or stated is UNKNOWN:
+    value = at(resource.props, "spec", "replicas")
+    if at(resource.props, "spec") is None or value is UNKNOWN:
         return None
-    return 1 if stated is None else whole(stated)
+    return 1 if value is None else as_int(value)
 
 
-def _has_copies(resource: Resource) -> bool:
-    count = members(resource) if resource.kind in REPLICATED and resource.is_kubernetes else None
+def _has_multiple_pods(resource: Resource) -> bool:
+    count = pod_count(resource) if resource.kind in REPLICATED and resource.is_kubernetes else None
     return count is not None and count > 1
 
 
 def _is_spread_out(resource: Resource, params: Params, key: str) -> bool | None:
-    """Whether its copies are kept apart by `key`; None where there is nothing to keep apart."""
-    if not (_has_copies(resource) and workloads([resource], params)):
+    """Return whether the Pods are spread by the topology key, or None if the rule does not apply to the resource."""
+    if not (_has_multiple_pods(resource) and workloads_in_scope([resource], params)):
         return None
-    return _kept_apart(resource, key, strict=params["strength"] == "required")
+    return _has_spreading_term(resource, key, strict=params["strength"] == "required")
 
 
-def _kept_apart(resource: Resource, key: str, *, strict: bool) -> bool:
-    """Whether something keeps the Pods apart by `key`, or may do so."""
+def _has_spreading_term(resource: Resource, key: str, *, strict: bool) -> bool:
+    """Return whether an anti-affinity or a spread constraint may separate the Pods. `strict` ignores soft ones."""
     spec = pod_spec(resource)
-    if key == ZONE and _has_own_zone(spec):
+    if key == ZONE and _is_pinned_to_zone(spec):
         return True
     affinity, spread = at(spec, "affinity", "podAntiAffinity"), at(spec, "topologySpreadConstraints")
-    if is_vague(affinity) or is_vague(spread):
+    if has_unknown(affinity) or has_unknown(spread):
         return True
-    required = items(at(affinity, "requiredDuringSchedulingIgnoredDuringExecution"))
+    required = as_list(at(affinity, "requiredDuringSchedulingIgnoredDuringExecution"))
     preferred = [
-        at(term, "podAffinityTerm") for term in items(at(affinity, "preferredDuringSchedulingIgnoredDuringExecution"))
+        at(term, "podAffinityTerm") for term in as_list(at(affinity, "preferredDuringSchedulingIgnoredDuringExecution"))
     ]
-    firm = [one for one in items(spread) if at(one, "whenUnsatisfiable") != "ScheduleAnyway"]
-    apart, shared = (required, firm) if strict else ([*required, *preferred], items(spread))
-    # Pods of which no two are in one zone are on different nodes, too.
+    hard_spread = [term for term in as_list(spread) if at(term, "whenUnsatisfiable") != "ScheduleAnyway"]
+    anti_affinities, constraints = (required, hard_spread) if strict else ([*required, *preferred], as_list(spread))
+    # Anti-affinity by zone also implies different nodes.
     keys = (key, ZONE) if key == HOST else (key,)
-    terms = [one for one in apart if at(one, "topologyKey") in keys]
-    terms += [one for one in shared if at(one, "topologyKey") == key]
-    return any(_is_of_own(term, resource) for term in terms)
+    terms = [term for term in anti_affinities if at(term, "topologyKey") in keys]
+    terms += [term for term in constraints if at(term, "topologyKey") == key]
+    return any(_applies_to_own_pods(term, resource) for term in terms)
 
 
-def _has_own_zone(spec: Any) -> bool:
-    """Whether all its Pods are meant for one zone: it is one of several workloads, each in its own."""
+def _is_pinned_to_zone(spec: Any) -> bool:
+    """Return whether the Pods are pinned to one zone, which is taken to mean one workload per zone."""
     required = at(spec, "affinity", "nodeAffinity", "requiredDuringSchedulingIgnoredDuringExecution")
-    zones = [_zones_of(term) for term in items(at(required, "nodeSelectorTerms"))]
-    alike = bool(zones) and len(zones[0]) == 1 and all(one == zones[0] for one in zones)
-    return alike or at(spec, "nodeSelector", ZONE) is not None
+    zones = [_zones_of(term) for term in as_list(at(required, "nodeSelectorTerms"))]
+    single_zone = bool(zones) and len(zones[0]) == 1 and all(allowed == zones[0] for allowed in zones)
+    return single_zone or at(spec, "nodeSelector", ZONE) is not None
 
 
 def _zones_of(term: Any) -> list[Any]:
-    """The zones that a term lets Pods into; none where it says nothing of them."""
-    stated = (one for one in items(at(term, "matchExpressions")) if at(one, "key") == ZONE)
-    return next((items(at(one, "values")) for one in stated if at(one, "operator") == "In"), [])
+    """Return the zones that a node selector term allows, or an empty list if it does not list zones."""
+    expressions = (expression for expression in as_list(at(term, "matchExpressions")) if at(expression, "key") == ZONE)
+    return next(
+        (as_list(at(expression, "values")) for expression in expressions if at(expression, "operator") == "In"), []
+    )
 
 
-def _is_of_own(term: Any, resource: Resource) -> bool:
-    """Whether a term or constraint is, or may be, about the workload's own Pods. One without a selector is about none.
+def _applies_to_own_pods(term: Any, resource: Resource) -> bool:
+    """Return whether an anti-affinity term or a spread constraint may separate the workload's own Pods.
 
-    A constraint binds only where its skew is less than all of the Pods, and where it counts more than one of them.
+    It has no effect if it lacks a selector, if matchLabelKeys counts each Pod separately, or if maxSkew allows all Pods
+    in one topology domain.
     """
-    if any(key in OF_ONE_POD for key in items(at(term, "matchLabelKeys"))):
+    if any(key in _PER_POD_LABELS for key in as_list(at(term, "matchLabelKeys"))):
         return False
-    selector, namespaces, skew = at(term, "labelSelector"), at(term, "namespaces"), whole(at(term, "maxSkew"))
-    own = namespace_of(resource)
-    elsewhere = bool(namespaces) and not is_vague(namespaces) and own is not UNKNOWN and own not in items(namespaces)
+    selector, namespaces, skew = at(term, "labelSelector"), at(term, "namespaces"), as_int(at(term, "maxSkew"))
+    namespace = namespace_of(resource)
+    elsewhere = (
+        bool(namespaces)
+        and not has_unknown(namespaces)
+        and namespace is not UNKNOWN
+        and namespace not in as_list(namespaces)
+    )
     if selector is None or (elsewhere and at(term, "namespaceSelector") is None):
         return False
-    return selects(selector, pod_labels(resource)) is not False and (skew or 1) < (members(resource) or 2)
+    return selects(selector, pod_labels(resource)) is not False and (skew or 1) < (pod_count(resource) or 2)
 
 
-def _strictly(params: Params) -> str:
-    return " strictly" if params["strength"] == "required" else ""
+def _constraint(params: Params) -> str:
+    return "hard scheduling constraint" if params["strength"] == "required" else "scheduling constraint"
 
 
 def _quorums(words: Sequence[str]) -> Iterator[int]:
-    """The quorum of `sentinel monitor <name> <host> <port> <quorum>`."""
+    """Yield the quorum of a `sentinel monitor <name> <host> <port> <quorum>` directive."""
     if len(words) >= 5 and words[0].lower() == "monitor" and words[4].isdecimal():
         yield int(words[4])

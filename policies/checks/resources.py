@@ -1,4 +1,4 @@
-"""CPU and memory, and how long a server has to stop."""
+"""Checks for resource requests and limits, maxmemory, and the termination grace period."""
 
 from __future__ import annotations
 
@@ -6,119 +6,126 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from ..configuration import configuration
-from ..model import UNKNOWN, Finding, Params, Resource, Surroundings
-from ..pods import containers, mounts_of, once, pod_spec
-from ..reading import arguments, at, is_vague, items, mapping, memory_bytes, quantity, text, whole
-from ..scope import workloads
-from ..servers import flags_of, is_sentinel, server_of, servers, servers_in
+from ..model import UNKNOWN, Context, Params, Resource, Violation
+from ..parsing import as_int, as_list, as_map, as_str, at, has_unknown, parse_arguments, parse_memory, parse_quantity
+from ..pods import containers, mounted_volume_names, once_per_instance, pod_spec
+from ..scope import workloads_in_scope
+from ..server_config import server_settings
+from ..servers import data_containers, data_workloads, is_sentinel, server_command, server_container
 
 _DEFAULT_GRACE_S = 30
-#: What a variable, a script or a template has a part in.
+#: Values that a variable, a script or a template computes at run time.
 _COMPUTED = re.compile(r"[$`]|\{\{|^$")
-#: What a volume's entry says of one that goes with its Pod, or that holds files from elsewhere.
-_PASSING = frozenset(
+#: The keys of a volume that does not keep data after its Pod is deleted.
+_EPHEMERAL_VOLUME_KEYS = frozenset(
     {"name", "configMap", "csi", "downwardAPI", "emptyDir", "ephemeral", "image", "projected", "secret"}
 )
 
 
-def declared(resource: Resource, params: Params, _: Surroundings) -> Iterator[Finding]:
-    """Containers that don't say what they need, or what they may take."""
+def requests_and_limits(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
+    """Report containers that lack a required request or limit."""
     for container in containers(resource):
-        lacking = [
-            name.replace("requests.", "request for ").replace("limits.", "limit of ")
+        missing = [
+            f"resources.{name}"
             for name in params["required"]
-            if not any(_says(spec, name) for spec in (container.spec, pod_spec(resource)))
+            if not any(_sets_resource(spec, name) for spec in (container.spec, pod_spec(resource)))
         ]
-        if lacking:
-            yield Finding(resource, f"{container.where} has no {' and no '.join(lacking)}")
+        if missing:
+            yield Violation(resource, f"{container.label} does not set {', '.join(missing)}")
 
 
-def _says(spec: Any, name: str) -> bool:
-    """Whether a container, or its Pod for all of them, says something, or may do so."""
-    # Kubernetes takes a limit for the request that is missing.
-    for one in (name, name.replace("requests.", "limits.")):
-        stated = at(spec, "resources", *one.split("."))
-        if stated not in (None, ""):
-            # A limit of zero is none to the kubelet.
-            return quantity(stated) != 0
+def _sets_resource(spec: Any, name: str) -> bool:
+    """Return whether a container or Pod spec may set a resource field such as `requests.cpu`."""
+    # Kubernetes defaults a missing request to the limit.
+    for field in (name, name.replace("requests.", "limits.")):
+        value = at(spec, "resources", *field.split("."))
+        if value not in (None, ""):
+            # The kubelet treats a limit of zero as no limit.
+            return parse_quantity(value) != 0
     return False
 
 
-def maxmemory(resources: Sequence[Resource], params: Params, _: Surroundings) -> Iterator[Finding]:
-    """Servers whose dataset may take what the container may not."""
-    yield from once(_maxmemory(resources, params), params)
+def maxmemory(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
+    """Report servers that have a memory limit and a missing, invalid or too high maxmemory."""
+    yield from once_per_instance(_maxmemory_violations(resources, params), params)
 
 
-def _maxmemory(resources: Sequence[Resource], params: Params) -> Iterator[Finding]:
-    for workload in servers(resources):
-        for server in servers_in(workload):
-            # A limit of the whole Pod holds for each of its containers.
-            stated = (at(spec, "resources", "limits", "memory") for spec in (server.spec, pod_spec(workload)))
-            limits = [limit for limit in map(quantity, stated) if limit]
-            maxmemory = _stated_maxmemory(workload, server.spec, resources)
+def _maxmemory_violations(resources: Sequence[Resource], params: Params) -> Iterator[Violation]:
+    for workload in data_workloads(resources):
+        for server in data_containers(workload):
+            # A Pod-level limit also applies to each container.
+            declared = (at(spec, "resources", "limits", "memory") for spec in (server.spec, pod_spec(workload)))
+            limits = [limit for limit in map(parse_quantity, declared) if limit]
+            maxmemory = _configured_maxmemory(workload, server.spec, resources)
             if limits and maxmemory is not None:
-                yield from (Finding(workload, wrong) for wrong in _too_much(maxmemory, int(min(limits)), params))
+                yield from (
+                    Violation(workload, problem) for problem in _maxmemory_problems(maxmemory, int(min(limits)), params)
+                )
 
 
-def _stated_maxmemory(workload: Resource, server: Any, resources: Sequence[Resource]) -> str | None:
-    """What a server is told; "0", which is no bound, where it is told nothing, and None where that isn't known."""
-    if is_vague(at(server, "command")) or is_vague(at(server, "args")):
+def _configured_maxmemory(workload: Resource, server: Any, resources: Sequence[Resource]) -> str | None:
+    """Return the server's maxmemory value: "0" (unlimited) if it is not set, None if it is unknown."""
+    if has_unknown(at(server, "command")) or has_unknown(at(server, "args")):
         return None
-    told = dict(arguments(flags_of(server)))
-    settings = configuration(workload, resources, server)
-    if "maxmemory" not in told and (settings is None or ("include" in settings and "maxmemory" not in settings)):
+    from_command = dict(parse_arguments(server_command(server)))
+    settings = server_settings(workload, resources, server)
+    if "maxmemory" not in from_command and (
+        settings is None or ("include" in settings and "maxmemory" not in settings)
+    ):
         return None
-    # The command line holds, whatever is in files that aren't known.
-    return " ".join({**(settings or {}), **told}.get("maxmemory", ["0"]))
+    # The command line overrides config files, including unknown ones.
+    return " ".join({**(settings or {}), **from_command}.get("maxmemory", ["0"]))
 
 
-def _too_much(stated: str, limit: int, params: Params) -> Iterator[str]:
-    value, most = memory_bytes(stated), int(limit * params["maxPercent"] / 100)
+def _maxmemory_problems(configured: str, limit: int, params: Params) -> Iterator[str]:
+    value, maximum = parse_memory(configured), int(limit * params["maxPercent"] / 100)
     if value == 0:
-        yield "its servers have no maxmemory, and a memory limit"
-    elif value is None and not _COMPUTED.search(stated):
-        yield f"maxmemory is {stated}, which no server takes as an amount of bytes"
-    elif value is not None and value > most:
-        yield f"maxmemory is {value} bytes, and {params['maxPercent']} % of the memory limit of {limit} bytes is {most}"
+        yield "the server has a memory limit but no maxmemory"
+    elif value is None and not _COMPUTED.search(configured):
+        yield f"maxmemory is {configured}, which is not a valid memory size"
+    elif value is not None and value > maximum:
+        share = f"{params['maxPercent']}% of the {limit}-byte memory limit"
+        yield f"maxmemory is {value} bytes; the maximum is {maximum}, {share}"
 
 
-def grace_period(resource: Resource, params: Params, _: Surroundings) -> Iterator[Finding]:
-    """Servers that are killed before they could hand over, or write what they have."""
-    if is_sentinel(resource) or not workloads([resource], params):
+def grace_period(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
+    """Report servers with a Pod-level or probe-level terminationGracePeriodSeconds below the minimum."""
+    if is_sentinel(resource) or not workloads_in_scope([resource], params):
         return
     spec = pod_spec(resource)
-    stated = at(spec, "terminationGracePeriodSeconds")
-    if stated is UNKNOWN:
+    configured = at(spec, "terminationGracePeriodSeconds")
+    if configured is UNKNOWN:
         return
-    seconds = _DEFAULT_GRACE_S if stated is None else whole(stated) or 0
-    least, why = params["seconds"], "a server needs"
+    seconds = _DEFAULT_GRACE_S if configured is None else as_int(configured) or 0
+    minimum, condition = params["seconds"], ""
     if is_persistent(resource):
-        least, why = max(least, params["secondsPersistent"]), "a server that writes to a disk needs"
-    if seconds < least:
-        yield Finding(resource, f"its Pods have {seconds} s to stop, and {why} {least}")
+        minimum, condition = max(minimum, params["secondsPersistent"]), " with a persistent volume"
+    if seconds < minimum:
+        yield Violation(resource, f"terminationGracePeriodSeconds is {seconds}; the minimum is {minimum}{condition}")
     for probe in ("livenessProbe", "startupProbe"):
-        own = whole(at(server_of(resource), probe, "terminationGracePeriodSeconds"))
-        if own is not None and own < least:
-            yield Finding(resource, f"its server has {own} s to stop after a failed {probe}, and {why} {least}")
+        override = as_int(at(server_container(resource), probe, "terminationGracePeriodSeconds"))
+        if override is not None and override < minimum:
+            field = f"{probe}.terminationGracePeriodSeconds"
+            yield Violation(resource, f"{field} is {override}; the minimum is {minimum}{condition}")
 
 
 def is_persistent(resource: Resource) -> bool:
-    """Whether its Pods keep data on volumes that outlive them, as far as that is known."""
-    volumes = items(at(pod_spec(resource), "volumes"))
-    claimed = {text(at(one, "name")) for one in volumes if not _is_passing(one)}
-    templates = items(at(resource.props, "spec", "volumeClaimTemplates"))
-    names, mounted = claimed | {text(at(one, "metadata", "name")) for one in templates}, mounts_of(server_of(resource))
-    # One that only another container mounts keeps nothing of the server's.
+    """Return whether the server is known to have a volume that outlives its Pod."""
+    volumes = as_list(at(pod_spec(resource), "volumes"))
+    claimed = {as_str(at(volume, "name")) for volume in volumes if not _is_ephemeral(volume)}
+    templates = as_list(at(resource.props, "spec", "volumeClaimTemplates"))
+    names = claimed | {as_str(at(template, "metadata", "name")) for template in templates}
+    mounted = mounted_volume_names(server_container(resource))
+    # A volume that only another container mounts does not hold the server's data.
     return "" in names or bool(names & mounted if mounted else names)
 
 
-def _is_passing(volume: Any) -> bool:
-    return {key for key, value in mapping(volume).items() if value is not None} <= _PASSING
+def _is_ephemeral(volume: Any) -> bool:
+    return {key for key, value in as_map(volume).items() if value is not None} <= _EPHEMERAL_VOLUME_KEYS
 
 
 def may_be_persistent(resource: Resource) -> bool:
-    """The same, where what isn't known counts as a volume."""
+    """Return whether the server has a persistent volume, or may have one because its volumes are unknown."""
     templates, volumes = at(resource.props, "spec", "volumeClaimTemplates"), at(pod_spec(resource), "volumes")
-    mounts = at(server_of(resource), "volumeMounts")
-    return is_persistent(resource) or any(map(is_vague, (templates, volumes, mounts)))
+    mounts = at(server_container(resource), "volumeMounts")
+    return is_persistent(resource) or any(map(has_unknown, (templates, volumes, mounts)))

@@ -1,63 +1,75 @@
-"""The users of a server: whether anybody gets in without a password."""
+"""Checks for servers and ACL users that accept clients without a password."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from typing import Any
 
-from ..configuration import configuration_lines
-from ..model import UNKNOWN, Finding, Params, Resource, Surroundings
-from ..plaintext import is_elsewhere
-from ..pods import configs_of, containers, mounts_of, once, pod, pod_spec
-from ..reading import arguments, at, directives, is_vague, items, mapping, text
-from ..servers import flags_of
-from ..servers import server_of as server_container
-from .passwords import server_texts
+from ..model import UNKNOWN, Context, Params, Resource, Violation
+from ..parsing import as_list, as_map, as_str, at, has_unknown, parse_arguments, parse_config
+from ..password_scan import is_secret_reference
+from ..pods import config_map_names, containers, mounted_volume_names, once_per_instance, pod_spec, pod_template
+from ..server_config import server_directives
+from ..servers import server_command, server_container
+from .passwords import server_config_files
 
 _DEFAULT = "default"
-#: By which annotations somebody puts secrets into Pods, such as Vault's injector:
+#: Annotations that make a webhook inject secrets into Pods, for example the Vault agent injector:
 #: https://developer.hashicorp.com/vault/docs/deploy/kubernetes/injector/annotations
 _INJECTED = re.compile(r"(vault|bao|1password|secrets?|conjur|doppler)\S*/\S*inject", re.IGNORECASE)
-#: Names of Secrets, and a driver of volumes, that hold certificates and no password.
+#: Secret names and CSI drivers that provide certificates rather than passwords.
 _CERTIFICATES = re.compile(r"(^|[-_.])(tls|ssl|ca|crt|certs?|certificates?)([-_.]secret)?$|^csi\.cert-manager\.io$")
 
 
-def default_user(resource: Resource, _params: Params, _: Surroundings) -> Iterator[Finding]:
-    """Servers that let everybody in: no password from a Secret, or a default user that needs none."""
-    for file, content in server_texts(resource):
-        if how := opening(directives(content)):
-            yield Finding(resource, f"{file} opens {how}")
+@dataclass(frozen=True)
+class OpenUser:
+    """An ACL user that needs no password, and the setting that causes it."""
+
+    name: str
+    setting: str
+
+    def __str__(self) -> str:
+        return f"user {self.name} to connect without a password ({self.setting})"
+
+
+def open_users(resource: Resource, _params: Params, _: Context) -> Iterator[Violation]:
+    """Report ACL users that need no password, and servers with neither a password nor a ConfigMap."""
+    for file, content in server_config_files(resource):
+        if user := find_open_user(parse_config(content)):
+            yield Violation(resource, f"{file} allows {user}")
     server = server_container(resource)
     if server is None:
         return
-    given = list(arguments(flags_of(server)))
-    if how := opening(given):
-        yield Finding(resource, f"its command line opens {how}")
-    elif not has_password(resource) and not configs_of(resource):
+    from_command = list(parse_arguments(server_command(server)))
+    if user := find_open_user(from_command):
+        yield Violation(resource, f"the server's command line allows {user}")
+    elif not has_password(resource) and not config_map_names(resource):
         yield _open_by_default(resource)
 
 
-def no_password(resources: Sequence[Resource], params: Params, _: Surroundings) -> Iterator[Finding]:
-    """Servers without a Secret, whose files say nothing of the user default either."""
+def missing_password(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
+    """Report servers that have no password, and use ConfigMaps that do not secure the default user either."""
     found = (
         _open_by_default(workload)
         for workload in resources
         if server_container(workload) is not None
-        and configs_of(workload)
+        and config_map_names(workload)
         and not has_password(workload)
-        and not is_closed(configuration_lines(workload, resources) or ())
+        and not secures_default_user(server_directives(workload, resources) or ())
     )
-    yield from once(found, params)
+    yield from once_per_instance(found, params)
 
 
-def _open_by_default(workload: Resource) -> Finding:
-    return Finding(workload, "its Pods get no Secret, so the server can have no password: user default is open")
+def _open_by_default(workload: Resource) -> Violation:
+    return Violation(workload, "the server uses no Secret, so the default user has no password")
 
 
-def is_closed(lines: Iterable[tuple[str, Sequence[str]]]) -> bool:
-    """Whether settings close the user default, by a password or for good. Where the password stands is another rule's
-    concern.
+def secures_default_user(lines: Iterable[tuple[str, Sequence[str]]]) -> bool:
+    """Return whether the directives disable the default user or give it a password.
+
+    A plaintext password counts here. The `no-plain-password` rule reports it.
     """
     lines = list(lines)
     by_password = any(name == "requirepass" and words[:1] not in ([], [""]) for name, words in lines)
@@ -66,29 +78,32 @@ def is_closed(lines: Iterable[tuple[str, Sequence[str]]]) -> bool:
     )
 
 
-def opening(lines: Iterable[tuple[str, Sequence[str]]]) -> str:
-    """Whom settings let in without a password, and how; "" where nobody. Who gets at no keys, as probes do, may."""
+def find_open_user(lines: Iterable[tuple[str, Sequence[str]]]) -> OpenUser | None:
+    """Return the first user that can access keys without a password, or None.
+
+    Users without access to keys, such as a user for health probes, are allowed.
+    """
     lines = list(lines)
     settings, users = dict(lines), _users(lines)
-    for name, given in users.items():
-        if any(_needs_no_password(rules, on=name == _DEFAULT) for rules in given):
-            return f"the user {name} without a password (nopass)"
+    for name, definitions in users.items():
+        if any(_needs_no_password(rules, on=name == _DEFAULT) for rules in definitions):
+            return OpenUser(name, "nopass")
     elsewhere = {"aclfile", "include"} & settings.keys() or _DEFAULT in users
     if settings.get("requirepass") == [""] and not elsewhere:
-        return f"the user {_DEFAULT} without a password (requirepass is empty)"
-    return ""
+        return OpenUser(_DEFAULT, "requirepass is empty")
+    return None
 
 
-def settings_of(workload: Resource, resources: Sequence[Resource]) -> Iterable[tuple[str, list[str]]]:
-    """Its servers' settings, or at least those of the command line."""
-    return configuration_lines(workload, resources) or arguments(flags_of(server_container(workload)))
+def known_directives(workload: Resource, resources: Sequence[Resource]) -> Iterable[tuple[str, list[str]]]:
+    """Return the server's directives, or only those on its command line if the config files are unknown."""
+    return server_directives(workload, resources) or parse_arguments(server_command(server_container(workload)))
 
 
 def _users(lines: Iterable[tuple[str, Sequence[str]]]) -> dict[str, list[list[str]]]:
-    """The rules that each user is given, in small letters."""
+    """Return the lowercase ACL rules of each `user` directive, by user name."""
     found: dict[str, list[list[str]]] = {}
     for name, words in lines:
-        # One argument of a command line may hold them all.
+        # On a command line, a single argument can contain the user and all of its rules.
         user, *rules = " ".join(words).split() or [""]
         if name == "user" and user:
             found.setdefault(user, []).append([rule.lower() for rule in rules])
@@ -96,64 +111,68 @@ def _users(lines: Iterable[tuple[str, Sequence[str]]]) -> dict[str, list[list[st
 
 
 def _needs_no_password(rules: Sequence[str], *, on: bool) -> bool:
-    """Whether a user that is `on` at first gets at keys without a password: rules hold in their order."""
-    open_, reaches = False, on
+    """Apply ACL rules in order, and return whether the user can access keys without a password.
+
+    `on` is whether the user starts out enabled with access to all keys, as the default user does.
+    """
+    nopass, has_keys = False, on
     for rule in rules:
         on = rule == "on" or (on and rule not in ("off", "reset"))
-        open_ = rule == "nopass" or (open_ and rule not in ("resetpass", "reset") and rule[0] not in ">#")
-        reaches = reaches or rule == "allkeys" or "~" in rule
-    return on and open_ and reaches
+        nopass = rule == "nopass" or (nopass and rule not in ("resetpass", "reset") and rule[0] not in ">#")
+        has_keys = has_keys or rule == "allkeys" or "~" in rule
+    return on and nopass and has_keys
 
 
 def has_password(workload: Resource) -> bool:
-    """Whether its servers may have a password: from a Secret, or by their command line."""
-    given = list(arguments(flags_of(server_container(workload))))
-    told = dict(given)
-    by_command = any(told.get(name, [""])[:1] != [""] for name in ("requirepass", "aclfile"))
-    return _has_secret(workload) or by_command or bool(_users(given).get(_DEFAULT))
+    """Return whether the server may get a password from a Secret or from its command line."""
+    from_command = list(parse_arguments(server_command(server_container(workload))))
+    settings = dict(from_command)
+    by_command = any(settings.get(name, [""])[:1] != [""] for name in ("requirepass", "aclfile"))
+    return _has_secret(workload) or by_command or bool(_users(from_command).get(_DEFAULT))
 
 
 def _has_secret(resource: Resource) -> bool:
-    """Whether the server gets something secret, or may get it: by itself, or from a container that writes files for it.
+    """Return whether the server may receive a Secret, directly or through a volume that another container writes.
 
-    The Secret of an exporter or of a backup beside it tells it no password.
+    A Secret that only an exporter or a backup sidecar uses does not count.
     """
     spec, server = pod_spec(resource), server_container(resource)
-    if spec is UNKNOWN or is_vague(at(spec, "volumes")) or _is_injected(resource):
+    if spec is UNKNOWN or has_unknown(at(spec, "volumes")) or _is_injected(resource):
         return True
-    volumes = items(at(spec, "volumes"))
-    secret = {text(at(volume, "name")) for volume in volumes if _is_secret(volume)}
-    all_names = {text(at(volume, "name")) for volume in volumes}
-    own = mounts_of(server) or all_names
-    if _env_has_secret(server) or secret & own or is_vague(at(server, "volumeMounts")):
+    volumes = as_list(at(spec, "volumes"))
+    secret = {as_str(at(volume, "name")) for volume in volumes if _is_secret(volume)}
+    all_names = {as_str(at(volume, "name")) for volume in volumes}
+    server_volumes = mounted_volume_names(server) or all_names
+    if _env_has_secret(server) or secret & server_volumes or has_unknown(at(server, "volumeMounts")):
         return True
-    shared = own - {text(at(volume, "name")) for volume in volumes if at(volume, "configMap") is not None}
+    shared = server_volumes - {as_str(at(volume, "name")) for volume in volumes if at(volume, "configMap") is not None}
     return any(
-        mounts_of(one.spec) & shared and (_env_has_secret(one.spec) or mounts_of(one.spec) & secret)
-        for one in containers(resource)
+        mounted_volume_names(container.spec) & shared
+        and (_env_has_secret(container.spec) or mounted_volume_names(container.spec) & secret)
+        for container in containers(resource)
     )
 
 
 def _is_injected(resource: Resource) -> bool:
-    """Whether somebody puts secrets into the Pods when they are made."""
-    annotations = at(pod(resource), "metadata", "annotations")
-    injected = (text(value) != "false" for key, value in mapping(annotations).items() if _INJECTED.search(key))
-    return is_vague(annotations) or any(injected)
+    """Return whether a webhook may inject secrets into the Pods."""
+    annotations = at(pod_template(resource), "metadata", "annotations")
+    injected = (as_str(value) != "false" for key, value in as_map(annotations).items() if _INJECTED.search(key))
+    return has_unknown(annotations) or any(injected)
 
 
 def _is_secret(volume: Any) -> bool:
-    sources = (volume, *items(at(volume, "projected", "sources")))
-    named = [text(at(source, "secret", "secretName")) or text(at(source, "secret", "name")) for source in sources]
-    drivers = [text(at(source, "csi", "driver")) for source in sources]
+    sources = (volume, *as_list(at(volume, "projected", "sources")))
+    named = [as_str(at(source, "secret", "secretName")) or as_str(at(source, "secret", "name")) for source in sources]
+    drivers = [as_str(at(source, "csi", "driver")) for source in sources]
     return any(name and not _CERTIFICATES.search(name) for name in (*named, *drivers))
 
 
 def _env_has_secret(container: Any) -> bool:
-    variables, whole_sets = at(container, "env"), at(container, "envFrom")
-    if is_vague(variables) or is_vague(whole_sets):
+    variables, env_from = at(container, "env"), at(container, "envFrom")
+    if has_unknown(variables) or has_unknown(env_from):
         return True
     by_key = any(
-        at(variable, "valueFrom", "secretKeyRef") or is_elsewhere(text(at(variable, "value")))
-        for variable in items(variables)
+        at(variable, "valueFrom", "secretKeyRef") or is_secret_reference(as_str(at(variable, "value")))
+        for variable in as_list(variables)
     )
-    return by_key or any(at(source, "secretRef") for source in items(whole_sets))
+    return by_key or any(at(source, "secretRef") for source in as_list(env_from))

@@ -1,6 +1,6 @@
-"""The policy pack in the real `pulumi preview` and `pulumi up`, on a team's own program: plain Kubernetes resources.
+"""The policy pack under the real `pulumi preview` and `pulumi up`, on a program of plain Kubernetes resources.
 
-The provider writes files instead of asking an API server, so that the pack alone decides what happens.
+The provider renders YAML files instead of calling an API server, so only the pack determines the outcome.
 """
 
 import json
@@ -23,13 +23,13 @@ from tests.unit.policies.objects import (
     config_map,
     everything,
     network_policy,
-    plain_labels,
     service,
     statefulset,
+    with_custom_labels,
     with_server,
 )
 
-#: The program: resources as its config lists them. `late` is a value that exists only once something has been made.
+#: Creates the resources listed in its config. The value `(late)` becomes an output that is unknown during preview.
 PROGRAM = """
 import json
 import pulumi
@@ -37,7 +37,7 @@ from pulumi import dynamic
 
 class Late(dynamic.ResourceProvider):
     def create(self, props):
-        return dynamic.CreateResult("late", {"image": props["told"], "told": props["told"]})
+        return dynamic.CreateResult("late", {"image": props["value"], "value": props["value"]})
 
 class Anything(dynamic.ResourceProvider):
     def create(self, props):
@@ -53,7 +53,7 @@ config = pulumi.Config()
 render = pulumi.ProviderResource("kubernetes", "render", {"renderYamlToDirectory": "rendered", "kubeconfig": ""},
                                  pulumi.ResourceOptions(version="4.25.0"))
 late = config.get("late")
-image = Made(Late(), "late", {"told": late, "image": None}).image if late else None
+image = Made(Late(), "late", {"value": late, "image": None}).image if late else None
 
 def filled(value):
     if isinstance(value, dict):
@@ -70,16 +70,16 @@ for entry in json.loads(config.get("resources") or "[]"):
     options = pulumi.ResourceOptions.merge(options, pulumi.ResourceOptions(provider=render))
     pulumi.CustomResource(entry["type"], entry["name"], filled(entry["props"]), options)
 """
-#: One case of each rule.
+#: The first bad case of each rule.
 CASES = {rule.name: next(iter(BAD[rule.name].values())) for rule in RULES}
 
 
 class Team:
-    """The program's stack, and the pack with a config of the test's own."""
+    """A stack of that program, and a profile that each test controls."""
 
     def __init__(self, folder: Path) -> None:
         project = lay_out(folder / "project", PROGRAM)
-        # Files can't be refreshed.
+        # Rendered files cannot be refreshed.
         described = yaml.safe_load((project / "Pulumi.yaml").read_text())
         (project / "Pulumi.yaml").write_text(yaml.safe_dump({**described, "options": {}}))
         self._pack_config = folder / "policies.json"
@@ -88,7 +88,7 @@ class Team:
         self._stack.init()
 
     def declare(self, resources: Sequence[Resource], **config: str) -> None:
-        """What the program is to make."""
+        """Set the resources that the program creates."""
         listed = [
             {
                 "type": one.type,
@@ -106,9 +106,9 @@ class Team:
     def run(
         self, command: str, *rules: str, expect: int = 0, params: Mapping[str, Mapping[str, Any]] | None = None
     ) -> Result:
-        """A command with these rules mandatory and the others off; without any, without the pack.
+        """Run a command with `rules` mandatory and all others disabled, or without the pack if `rules` is empty.
 
-        `params`: their parameters, by their names.
+        `params` holds the parameters by rule name.
         """
         options = ["--yes", "--skip-preview"] if command == "up" else []
         if rules:
@@ -119,11 +119,18 @@ class Team:
         return self._stack.run(command, *options, expect=expect)
 
     def preview_with_defaults(self) -> Result:
-        """With the pack as it is without a profile."""
+        """Run a preview with the pack and no profile."""
         return self._stack.run("preview", "--policy-pack", str(CHECKOUT / "policies"))
 
+    def move_backend_to_project_file(self) -> None:
+        """Select the backend only through `backend.url` in Pulumi.yaml, and set `PWD` as a shell would."""
+        file = self._stack.project / "Pulumi.yaml"
+        backend = {"url": self._stack.env.pop("PULUMI_BACKEND_URL")}
+        file.write_text(yaml.safe_dump({**yaml.safe_load(file.read_text()), "backend": backend}))
+        self._stack.env["PWD"] = str(self._stack.project)
+
     def rendered(self, kind: str) -> list[Path]:
-        """The files of a kind that an `up` has written."""
+        """Return the files that `pulumi up` has rendered for a kind."""
         return list((self._stack.project / "rendered").rglob(f"*{kind}*"))
 
     def close(self) -> None:
@@ -142,40 +149,49 @@ def team(tmp_path: Path) -> Any:
     made.close()
 
 
-def told(result: Result) -> str:
-    """What was said, without the line breaks and margins of the display."""
+def flattened(result: Result) -> str:
+    """Return the output with all whitespace collapsed, to undo the display's wrapping."""
     return re.sub(r"\s+", " ", result.output)
 
 
-#: Those that look at a resource by itself find it beside the others'. The rest look at what there is together, at what
-#: there was, or at the stack's own config.
+#: Per-resource rules can share one preview. Rules that depend on other resources, the previous state or the stack
+#: config each need their own.
 TOGETHER = [rule.name for rule in RULES if rule.check and not CASES[rule.name].before and not CASES[rule.name].config]
 ALONE = [name for name in CASES if name not in TOGETHER]
 
 
-def test_each_rule_for_single_resources_fails_a_preview_with_its_message(team: Team) -> None:
+def test_each_resource_rule_fails_a_preview_with_its_message(team: Team) -> None:
     team.declare([replace(one, name=f"{rule}-{one.name}") for rule in TOGETHER for one in CASES[rule].resources])
     refused = team.run("preview", *TOGETHER, expect=1, params={rule: CASES[rule].params for rule in TOGETHER})
     assert len(TOGETHER) > len(ALONE)
     for rule in TOGETHER:
-        assert_told(refused, rule)
+        assert_reported(refused, rule)
 
 
 @pytest.mark.parametrize("rule", ALONE)
 def test_each_other_rule_fails_a_preview_with_its_message(team: Team, rule: str) -> None:
     case: Case = CASES[rule]
     if case.before:
-        # Protection would be the engine's own refusal, before any rule is asked.
+        # With `protect`, the engine would refuse the deletion before any rule runs.
         team.declare([replace(one, protect=False) for one in case.before])
         team.run("up")
     team.declare(case.resources, **case.config)
-    assert_told(team.run("preview", rule, expect=1, params={rule: case.params}), rule)
+    assert_reported(team.run("preview", rule, expect=1, params={rule: case.params}), rule)
 
 
-def assert_told(refused: Result, rule: str) -> None:
-    text = told(refused)
+def test_previous_state_is_read_from_the_backend_in_the_project_file(team: Team) -> None:
+    """The pack is outside the project, and the engine passes it neither the backend nor the project directory."""
+    team.move_backend_to_project_file()
+    team.declare([replace(statefulset(), protect=False)])
+    team.run("up")
+    team.declare([])
+    assert_reported(team.run("preview", "data-kept", expect=1), "data-kept")
+
+
+def assert_reported(refused: Result, rule: str) -> None:
+    text = flattened(refused)
     assert f"[mandatory] {rule} " in text, refused.output
-    for part in (*CASES[rule].words, BY_NAME[rule].reason, BY_NAME[rule].remedy, BY_NAME[rule].link):
+    for part in (*CASES[rule].expected, BY_NAME[rule].reason, BY_NAME[rule].remedy, BY_NAME[rule].link):
         assert part in text, (rule, refused.output)
     assert "hunter2" not in text
     assert "can't run policy" not in text
@@ -190,41 +206,42 @@ def test_a_good_program_passes_every_rule(team: Team) -> None:
     assert team.run("up", *CASES).code == 0
 
 
-def test_an_unknown_value_is_no_finding_in_preview_and_is_refused_by_up(team: Team) -> None:
+def test_unknown_value_passes_the_preview_and_fails_the_update(team: Team) -> None:
     team.declare([with_server(image="(late)")], **{"other:late": "valkey/valkey:latest"})
     passed = team.run("preview", "image-pinned")
     assert "image-pinned" not in passed.output
     assert "can't run policy" not in passed.output
     refused = team.run("up", "image-pinned", expect=1)
-    assert "container server runs valkey/valkey:latest, whose tag latest moves" in told(refused)
-    # Nothing of it was made.
+    assert "[mandatory] image-pinned" in flattened(refused)
+    assert "image valkey/valkey:latest" in flattened(refused)
+    # The StatefulSet was not created.
     assert team.rendered("statefulset") == []
 
 
-def test_what_serves_a_valkey_without_labels_is_refused(team: Team) -> None:
+def test_objects_related_to_an_unlabeled_workload_are_reported(team: Team) -> None:
     bus = network_policy({"ports": [{"port": 16379.0}]})
     password = config_map("requirepass hunter2\nport 6379\ncluster-enabled yes\n")
-    team.declare([plain_labels(one) for one in (statefulset(), password, bus, service("NodePort"))])
+    team.declare([with_custom_labels(one) for one in (statefulset(), password, bus, service("NodePort"))])
     refused = team.run("preview", "no-plain-password", "network-policy", "exposed-service", expect=1)
-    for words in (
-        "ConfigMap data/cache-config: valkey.conf holds a password in plain text (requirepass)",
-        "NetworkPolicy data/cache: lets everybody reach the cluster bus (port 16379)",
-        "Service data/cache: is a NodePort without TLS",
+    for expected in (
+        "ConfigMap data/cache-config: valkey.conf contains a password in plain text (requirepass)",
+        "NetworkPolicy data/cache: opens the cluster bus (port 16379)",
+        "Service data/cache: exposes the server through NodePort without TLS",
     ):
-        assert words in told(refused), refused.output
+        assert expected in flattened(refused), refused.output
     assert "hunter2" not in refused.output
 
 
-def test_a_profile_with_a_name_that_means_nothing_is_refused(team: Team) -> None:
+def test_profile_with_unknown_names_is_rejected(team: Team) -> None:
     team.declare(everything())
     wrong = {name: {"requires": "digest"} for name in ("image-pinned", "image-pined")}
     refused = team.run("preview", *wrong, expect=1, params=wrong)
-    text = told(refused)
-    assert "there is no rule image-pined; did you mean image-pinned?" in text
+    text = flattened(refused)
+    assert "unknown rule image-pined; did you mean image-pinned?" in text
     assert "image-pinned has no parameter requires; did you mean require?" in text
 
 
-def test_an_advisory_finding_is_shown_and_fails_nothing(team: Team) -> None:
+def test_advisory_violation_is_shown_and_does_not_fail(team: Team) -> None:
     team.declare([with_server(image="valkey/valkey:latest")])
     shown = team.preview_with_defaults()
-    assert "[advisory] image-pinned" in told(shown)
+    assert "[advisory] image-pinned" in flattened(shown)

@@ -1,4 +1,4 @@
-"""Each environment's stack as CI treats it: deployed, then changed, and the change is judged by its rules."""
+"""Each environment's stack through the CI commands: deploy it, change it, and check the change against its profile."""
 
 import copy
 import json
@@ -20,7 +20,7 @@ from tests.e2e.harness.sandbox import Sandbox
 from tests.unit.ci.test_examples import github_commands, gitlab_commands
 from tests.unit.policies.test_stacks import ENVIRONMENTS, MISTAKES, Config, config_of
 
-#: The local cluster's.
+#: The StorageClass of the local cluster.
 CLASS = "local-path"
 
 
@@ -30,13 +30,13 @@ class Ran:
     output: str
 
     @property
-    def told(self) -> str:
-        """What was said, without the line breaks and margins of the display."""
+    def flattened(self) -> str:
+        """The output with all whitespace collapsed, to undo the display's wrapping."""
         return re.sub(r"\s+", " ", self.output)
 
 
 class Environment:
-    """A stack of the checkout, with what is this cluster's own put in the place of the team's."""
+    """An example stack, pointed at the local cluster, with a copy of the policy pack in its project."""
 
     def __init__(self, sandbox: Sandbox, name: str) -> None:
         self.name, self.config = name, config_of(name)
@@ -54,15 +54,15 @@ class Environment:
                 self.stack.run("config", "set", "--plaintext", key, value)
 
     def approve(self, storage_class: str) -> None:
-        """Put a storage class among the approved ones, as a team does for its own clusters."""
+        """Make `storage_class` the approved StorageClass in the profile."""
         self._change("approved-storage-classes", classes=[storage_class])
 
     def bound(self, slots: int) -> None:
-        """Let one `up` move so many slots at most."""
+        """Set the profile's limit on slots migrated per update."""
         self._change("slots-moved", maxSlots=slots)
 
     def ci(self, step: str) -> Ran:
-        """Run the command of the CI examples; both have the same."""
+        """Run a step of the CI examples, after checking that both examples use the same command."""
         command = github_commands()[step]
         assert gitlab_commands()[step] == command
         done = subprocess.run(
@@ -84,7 +84,7 @@ class Environment:
 
 
 def light(config: Config) -> Config:
-    """Of the same shape, for a small machine: one instance, few bytes; images by the tags that the cluster has."""
+    """Shrink the config for a small machine: one instance, little memory, and the default images."""
     made = copy.deepcopy(config)
     resources = {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"memory": "64Mi"}}
     instance: dict[str, Any] = made["valkey:instances"]["sessions"]
@@ -99,7 +99,7 @@ def light(config: Config) -> Config:
 
 
 def changed(config: Config, original: Config) -> Config:
-    """What is deployed, with the images that the team's stack names and another setting."""
+    """Return the deployed config with the original stack's images and one changed setting."""
     made = copy.deepcopy(config)
     defaults = original.get("valkey:defaults", {})
     images = {key: defaults[key] for key in ("image", "agent") if key in defaults}
@@ -108,9 +108,7 @@ def changed(config: Config, original: Config) -> Config:
 
 
 @pytest.mark.parametrize("name", ENVIRONMENTS)
-def test_a_deployed_stack_that_is_changed_is_clean_under_its_own_profile(
-    sandbox: Sandbox, kube: Kube, tmp_path: Path, name: str
-) -> None:
+def test_change_to_a_deployed_stack_passes_its_profile(sandbox: Sandbox, kube: Kube, tmp_path: Path, name: str) -> None:
     environment = Environment(sandbox, name)
     environment.approve(CLASS)
     deployed = light(environment.config)
@@ -133,7 +131,7 @@ def test_a_deployed_stack_that_is_changed_is_clean_under_its_own_profile(
     drifted = environment.ci("drift")
     assert drifted.code != 0, drifted.output
     if name == "dev":
-        # The others' images are ones that this cluster hasn't got.
+        # The other environments use images that the local cluster does not have.
         back = environment.ci("up")
         assert back.code == 0, back.output
         assert kube.get("poddisruptionbudgets", sandbox.namespace, "sessions") is not None
@@ -142,21 +140,19 @@ def test_a_deployed_stack_that_is_changed_is_clean_under_its_own_profile(
         renamed["valkey:instances"]["others"] = renamed["valkey:instances"].pop("sessions")
         environment.declare(renamed)
         lossy = environment.ci("preview")
-        assert "[advisory] data-kept" in lossy.told, lossy.output
-        assert f"StatefulSet {sandbox.namespace}/sessions-s0: would be deleted" in lossy.told, lossy.output
+        assert "[advisory] data-kept" in lossy.flattened, lossy.output
+        assert f"StatefulSet {sandbox.namespace}/sessions-s0: would be deleted" in lossy.flattened, lossy.output
 
         environment.bound(4000)
         larger = copy.deepcopy(deployed)
         larger["valkey:instances"]["sessions"]["shards"] += 1
         environment.declare(larger)
-        assert "[advisory] slots-moved" in environment.ci("preview").told
+        assert "[advisory] slots-moved" in environment.ci("preview").flattened
 
 
 @pytest.fixture(scope="module")
 def production(module_sandbox: Sandbox) -> Environment:
-    """Production's stack, not deployed, with the one instance that all mistakes are made with; and a good one that has
-    Sentinels, of which no rule may find anything.
-    """
+    """The prod stack, not deployed, with one cluster and one failover instance that both pass the profile."""
     environment = Environment(module_sandbox, "prod")
     environment.config["valkey:instances"] = {
         "catalog": {**environment.config["valkey:instances"]["catalog"], "shards": 3},
@@ -165,19 +161,19 @@ def production(module_sandbox: Sandbox) -> Environment:
     return environment
 
 
-#: Mistakes that may be made at once, each in another place of the config.
+#: Groups of mistakes that change different parts of the config, and so can share one preview.
 ROWS = [
     [
         "a floating tag",
         "no memory limit",
         "no replicas",
-        "volumes that go",
-        "whichever storage class",
+        "volumes not retained",
+        "no storage class",
         "no protection",
         "a password in the stack config",
     ],
-    ["a tag alone", "no requests", "too much for the dataset", "another storage class"],
-    ["an image from anywhere", "no volumes"],
+    ["a tag without a digest", "no requests", "maxmemory too high", "another storage class"],
+    ["an unapproved registry", "no volumes"],
 ]
 
 
@@ -186,7 +182,7 @@ def test_every_mistake_is_in_one_of_the_rows() -> None:
 
 
 @pytest.mark.xdist_group("production")
-def test_what_was_never_deployed_has_drifted(production: Environment) -> None:
+def test_drift_check_fails_for_a_stack_that_was_never_deployed(production: Environment) -> None:
     production.declare(production.config)
     never = production.ci("drift")
     assert never.code != 0, never.output
@@ -202,9 +198,9 @@ def test_typical_mistakes_fail_the_preview_of_production(production: Environment
     production.declare(config)
     refused = production.ci("preview")
     assert refused.code == 1, refused.output
-    assert set(re.findall(r"\[mandatory\] ([a-z-]+) ", refused.told)) == {MISTAKES[mistake][1] for mistake in row}
+    assert set(re.findall(r"\[mandatory\] ([a-z-]+) ", refused.flattened)) == {MISTAKES[mistake][1] for mistake in row}
     for mistake in row:
-        _, rule, kind, words = MISTAKES[mistake]
-        for part in (kind, words, BY_NAME[rule].reason, BY_NAME[rule].remedy):
-            assert part in refused.told
+        _, rule, kind, expected = MISTAKES[mistake]
+        for part in (kind, expected, BY_NAME[rule].reason, BY_NAME[rule].remedy):
+            assert part in refused.flattened
     assert "hunter2" not in refused.output

@@ -6,8 +6,8 @@ from typing import Any
 
 import yaml
 
-from policies.judging import judge
-from policies.model import Resource, Surroundings
+from policies.evaluate import evaluate
+from policies.model import Context, Resource
 from policies.rules import BY_NAME
 from tests.unit.ci.test_examples import CHECKOUT
 
@@ -18,10 +18,10 @@ POD = JOB["spec"]["template"]["spec"]
 def test_it_meets_the_restricted_standard() -> None:
     rule = BY_NAME["pod-security"]
     job = Resource("urn:job", "kubernetes:batch/v1:Job", "copy-data", JOB)
-    surroundings = Surroundings({}, dict)
-    assert list(judge(rule, job, rule.params({"scope": "all"}), surroundings)) == []
+    context = Context({}, dict)
+    assert list(evaluate(rule, job, rule.params({"scope": "all"}), context)) == []
     loose = {**JOB, "spec": {"template": {"spec": {**POD, "securityContext": {}}}}}
-    assert list(judge(rule, Resource(job.urn, job.type, job.name, loose), rule.params({"scope": "all"}), surroundings))
+    assert list(evaluate(rule, Resource(job.urn, job.type, job.name, loose), rule.params({"scope": "all"}), context))
 
 
 def test_what_it_names_is_there() -> None:

@@ -1,4 +1,4 @@
-"""Kubernetes objects of a team's own Valkey, as a raw program declares them: all good, to be changed by a case."""
+"""Builders for a hand-written Valkey deployment that passes every rule. Each test case changes one part."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ TOPOLOGY = "pulumi-python:dynamic/valkey:Topology"
 
 
 def resource(kind: str, name: str, props: Mapping[str, Any] | None = None, **options: Any) -> Resource:
-    """An object under `metadata` that is good."""
+    """Return an object with compliant metadata."""
     type_ = f"kubernetes:{API.get(kind, 'core/v1')}:{kind}"
     metadata = {"name": name, "namespace": "data", "labels": dict(LABELS)}
     urn = f"urn:pulumi:prod::team::{type_}::{name}"
@@ -46,7 +46,7 @@ def security() -> dict[str, Any]:
 
 
 def without(name: str) -> dict[str, Any]:
-    """A container's security context that lacks one thing."""
+    """Return a compliant container securityContext without one field."""
     return {key: value for key, value in security().items() if key != name}
 
 
@@ -90,9 +90,9 @@ def pod_spec(*containers: dict[str, Any], **changes: Any) -> dict[str, Any]:
 
 
 def statefulset(name: str = "cache", *, spec: dict[str, Any] | None = None, **changes: Any) -> Resource:
-    """`spec`: the Pods' spec; `changes`: fields of the StatefulSet's own."""
+    """Return a compliant StatefulSet. `spec` replaces the Pod spec; `changes` override the StatefulSet's spec."""
     claim = {"metadata": {"name": "data"}, "spec": {"storageClassName": "fast", "accessModes": ["ReadWriteOnce"]}}
-    stated = {
+    fields = {
         "serviceName": "cache-headless",
         "replicas": 3.0,
         "selector": {"matchLabels": dict(LABELS)},
@@ -100,27 +100,27 @@ def statefulset(name: str = "cache", *, spec: dict[str, Any] | None = None, **ch
         "volumeClaimTemplates": [claim],
         **changes,
     }
-    return resource("StatefulSet", name, {"spec": stated}, protect=True)
+    return resource("StatefulSet", name, {"spec": fields}, protect=True)
 
 
 def with_server(**changes: Any) -> Resource:
-    """The StatefulSet, with fields of its server's container changed."""
+    """Return the StatefulSet with fields of the server container overridden."""
     return statefulset(spec=pod_spec(container(**changes)))
 
 
 def pods(**changes: Any) -> Resource:
-    """The StatefulSet, with fields of its Pods' spec changed."""
+    """Return the StatefulSet with fields of the Pod spec overridden."""
     return statefulset(spec=pod_spec(**changes))
 
 
 def sidecar(**changes: Any) -> Resource:
-    """A server beside a native sidecar."""
+    """Return the StatefulSet with a native sidecar added."""
     agent = container("agent", image="python:3.13.1-slim", restartPolicy="Always", command=["python"], **changes)
     return pods(initContainers=[agent])
 
 
 def shard(number: str, **changes: Any) -> Resource:
-    """One of several StatefulSets of an instance."""
+    """Return the StatefulSet of one shard."""
     labels = {**LABELS, "shard": number}
     template = {"metadata": {"labels": labels}, "spec": pod_spec(container(**changes))}
     return statefulset(f"cache-s{number}", template=template)
@@ -155,7 +155,7 @@ def claim(**changes: Any) -> Resource:
 
 
 def sentinels(count: float, monitor: str = "sentinel monitor cache cache-0 6379 2") -> list[Resource]:
-    """Sentinels with their own ConfigMap."""
+    """Return a Sentinel StatefulSet and its ConfigMap."""
     server = container("sentinel", command=["valkey-sentinel", "/etc/valkey/sentinel.conf"])
     volumes = [
         {"name": "config", "configMap": {"name": "sentinel-config"}},
@@ -173,31 +173,31 @@ def topology(layout: Mapping[str, str] | Any, **more: Any) -> Resource:
 PLAIN = {"app": "cache"}
 
 
-def plain_labels(of: Resource) -> Resource:
-    """The same of a team that labels its objects in its own way: only the image of the Pods says Valkey."""
-    props = dict(of.props)
-    props["metadata"] = {key: value for key, value in of.props["metadata"].items() if key != "labels"}
-    return replace(of, props=_labelled(props))
+def with_custom_labels(original: Resource) -> Resource:
+    """Return the resource without the standard labels, so that only the image identifies Valkey."""
+    props = dict(original.props)
+    props["metadata"] = {key: value for key, value in original.props["metadata"].items() if key != "labels"}
+    return replace(original, props=_relabeled(props))
 
 
-def _labelled(value: Any) -> Any:
+def _relabeled(value: Any) -> Any:
     if value == LABELS:
         return dict(PLAIN)
     if isinstance(value, Mapping):
-        return {key: _labelled(part) for key, part in value.items()}
+        return {key: _relabeled(part) for key, part in value.items()}
     if isinstance(value, list):
-        return [_labelled(part) for part in value]
+        return [_relabeled(part) for part in value]
     return value
 
 
 def everything() -> list[Resource]:
-    """A whole instance, in which there is nothing to find."""
+    """Return a complete instance that passes every rule."""
     return [STACK, config_map(), statefulset(), budget(), network_policy(), service(), claim()]
 
 
-def unlabelled(of: Resource) -> Resource:
-    """The same of somebody else: other labels everywhere, another image."""
-    return Resource(of.urn, of.type, of.name, _renamed(of.props), of.protect)
+def unrelated(original: Resource) -> Resource:
+    """Return the resource with `valkey` replaced by `postgres` everywhere, which puts it out of scope."""
+    return Resource(original.urn, original.type, original.name, _renamed(original.props), original.protect)
 
 
 def _renamed(value: Any) -> Any:
@@ -208,23 +208,23 @@ def _renamed(value: Any) -> Any:
     return value.replace("valkey", "postgres") if isinstance(value, str) else value
 
 
-def vague(of: Resource, path: tuple[str | int, ...]) -> Resource:
-    """The resource with what stands at `path` not known."""
-    return spoilt(of, path, UNKNOWN)
+def with_unknown(original: Resource, path: tuple[str | int, ...]) -> Resource:
+    """Return the resource with UNKNOWN at `path`."""
+    return with_value(original, path, UNKNOWN)
 
 
-def spoilt(of: Resource, path: tuple[str | int, ...], value: Any) -> Resource:
-    """The resource with another value at `path`."""
-    props = copy.deepcopy(dict(of.props))
-    place: Any = props
+def with_value(original: Resource, path: tuple[str | int, ...], value: Any) -> Resource:
+    """Return the resource with `value` at `path`."""
+    props = copy.deepcopy(dict(original.props))
+    parent: Any = props
     for part in path[:-1]:
-        place = place[part]
-    place[path[-1]] = value
-    return replace(of, props=props)
+        parent = parent[part]
+    parent[path[-1]] = value
+    return replace(original, props=props)
 
 
 def paths(value: Any, at: tuple[str | int, ...] = ()) -> list[tuple[str | int, ...]]:
-    """Every place in nested data, the outer ones first."""
+    """Return every path in nested data, parents first."""
     if isinstance(value, Mapping):
         inside = [(key, part) for key, part in value.items()]
     elif isinstance(value, list):

@@ -1,4 +1,4 @@
-"""The pack's own page is in step with its rules and profiles."""
+"""The generated part of policies/README.md matches the rules and profiles."""
 
 import importlib.util
 import re
@@ -20,11 +20,11 @@ def generator() -> ModuleType:
     return module
 
 
-def test_the_page_is_what_would_be_written() -> None:
+def test_readme_is_up_to_date() -> None:
     assert generator().page(PAGE.read_text()) == PAGE.read_text()
 
 
-def test_every_link_leads_to_a_paragraph() -> None:
+def test_every_rule_links_to_a_heading() -> None:
     headings = re.findall(r"^### (.+)$", PAGE.read_text(), re.MULTILINE)
     for rule in RULES:
         file, _, anchor = rule.link.partition("#")

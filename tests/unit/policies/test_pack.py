@@ -1,9 +1,6 @@
-"""The rules as Pulumi's policies: what the engine is told, and how long it waits for an answer."""
+"""The pack behind the SDK's gRPC servicer: what the engine receives, and how long evaluation takes."""
 
 import json
-import os
-import subprocess
-import sys
 import time
 from collections.abc import Mapping
 from dataclasses import replace
@@ -20,12 +17,22 @@ from pulumi_policy.policy import _PolicyAnalyzerServicer
 from pulumi_policy.proxy import UNKNOWN_STRING_VALUE, unknown_checking_proxy
 
 from components import Amounts, ClusterArgs, Persistence, Resources, ValkeyCluster
-from policies.model import UNKNOWN, Resource
-from policies.pack import NAME, Judges, answering, plain
+from policies.model import UNKNOWN, Resource, StackName
+from policies.pack import NAME, Evaluator
+from policies.profile import profile_errors
+from policies.pulumi_compat import hooked_servicer, to_plain
 from policies.rules import BY_NAME, RULES
-from policies.state import Before, folder_of, resources_of
+from policies.state import PreviousState, Reason
 from tests.unit.components.recording import Registered, record
-from tests.unit.policies.objects import claim, config_map, everything, plain_labels, statefulset, with_server
+from tests.unit.policies.objects import (
+    claim,
+    config_map,
+    everything,
+    statefulset,
+    topology,
+    with_custom_labels,
+    with_server,
+)
 
 PROFILES = sorted((Path(__file__).parents[3] / "policies" / "profiles").glob("*.json"))
 LEVELS = ("advisory", "mandatory", "disabled")
@@ -33,28 +40,21 @@ LEVELS = ("advisory", "mandatory", "disabled")
 CPU_TIMEOUT_S = 10.0
 
 
-class Nothing(Before):
-    """A stack that has no state yet."""
-
-    def __init__(self) -> None:
-        super().__init__("")
-
-
-class Deployed(Nothing):
-    """A stack in which these are."""
+class Deployed(PreviousState):
+    """A previous state with the given resources."""
 
     def __init__(self, *resources: Resource) -> None:
-        super().__init__()
+        super().__init__(None)
         self._resources = {one.urn: one for one in resources}
 
-    def __call__(self) -> Mapping[str, Resource]:
+    def resources(self) -> Mapping[str, Resource]:
         return self._resources
 
 
 def servicer(profile: str = "prod") -> _PolicyAnalyzerServicer:
-    judges = Judges(Nothing())
-    policies = [judges.policy(rule) for rule in RULES]
-    made = answering(_PolicyAnalyzerServicer, judges)(NAME, "0.0.1", policies, EnforcementLevel.ADVISORY)
+    evaluator = Evaluator(Deployed())
+    policies = [evaluator.policy(rule) for rule in RULES]
+    pack = hooked_servicer(profile_errors, evaluator.observe)(NAME, "0.0.1", policies, EnforcementLevel.ADVISORY)
     request = proto.ConfigureAnalyzerRequest()
     for name, config in json.loads((PROFILES[0].parent / f"{profile}.json").read_text()).items():
         entry = request.policyConfig[name]
@@ -62,77 +62,83 @@ def servicer(profile: str = "prod") -> _PolicyAnalyzerServicer:
             config["enforcementLevel"]
         ]
         entry.properties.update({key: value for key, value in config.items() if key != "enforcementLevel"})
-    made.Configure(request, None)
-    return made
+    pack.Configure(request, None)
+    return pack
 
 
-def alone(rule: str, before: Before) -> _PolicyAnalyzerServicer:
-    """The pack with one rule switched on."""
-    judges = Judges(before)
-    policies = [judges.policy(BY_NAME[rule])]
-    return answering(_PolicyAnalyzerServicer, judges)(NAME, "0.0.1", policies, EnforcementLevel.MANDATORY)
+def single_rule(rule: str, before: PreviousState) -> _PolicyAnalyzerServicer:
+    """Return the servicer of a pack with one mandatory rule."""
+    evaluator = Evaluator(before)
+    policies = [evaluator.policy(BY_NAME[rule])]
+    return hooked_servicer(profile_errors, evaluator.observe)(NAME, "0.0.1", policies, EnforcementLevel.MANDATORY)
 
 
-class RefusedError(Exception):
-    """What the engine is told instead of an answer."""
+class AbortedError(Exception):
+    """The pack aborted the gRPC call."""
 
 
-class Call:
-    """The engine's call, as gRPC hands it to the pack."""
+class GrpcContext:
+    """A fake gRPC context."""
 
     def abort(self, _code: object, details: str) -> None:
-        raise RefusedError(details)
+        raise AbortedError(details)
 
 
 @pytest.mark.parametrize(
-    ("profile", "words"),
+    ("profile", "expected"),
     [
-        ({"image-pined": {}}, "there is no rule image-pined; did you mean image-pinned?"),
+        ({"image-pined": {}}, "unknown rule image-pined; did you mean image-pinned?"),
         ({"image-pinned": {"requires": "digest"}}, "image-pinned has no parameter requires; did you mean require?"),
         (
             {"tls": {"EnforcementLevl": "mandatory"}},
             "tls has no parameter EnforcementLevl; did you mean enforcementLevel?",
         ),
-        ({"all": {"scope": "all"}}, "all takes only enforcementLevel, and no scope: say that of a rule"),
-        ({"protected": {"xyz": 1}}, "protected has no parameter xyz; there is enforcementLevel, exempt, kinds, scope"),
+        ({"all": {"scope": "all"}}, "all accepts only enforcementLevel; set scope on individual rules"),
+        (
+            {"protected": {"xyz": 1}},
+            "protected has no parameter xyz; valid names: enforcementLevel, exempt, kinds, scope",
+        ),
     ],
 )
-def test_a_name_in_a_profile_that_means_nothing_is_refused(profile: dict[str, Any], words: str) -> None:
-    made = alone(RULES[0].name, Nothing())
+def test_unknown_name_in_a_profile_is_rejected(profile: dict[str, Any], expected: str) -> None:
+    pack = single_rule(RULES[0].name, Deployed())
     request = proto.ConfigureAnalyzerRequest()
     for name, config in {"grace-period": {"seconds": 5}, "all": {}, **profile}.items():
         request.policyConfig[name].enforcementLevel = proto.MANDATORY
         request.policyConfig[name].properties.update(config)
-    with pytest.raises(RefusedError) as refused:
-        made.Configure(request, Call())
-    assert str(refused.value).splitlines() == ["the profile is wrong", words]
+    with pytest.raises(AbortedError) as refused:
+        pack.Configure(request, GrpcContext())
+    assert str(refused.value).splitlines() == ["invalid policy profile", expected]
 
 
-def test_a_thing_without_labels_is_told_of_at_the_end() -> None:
-    resources = [plain_labels(one) for one in (statefulset(), config_map("requirepass hunter2\nmaxmemory 1mb\n"))]
-    told = [(rule, text) for rule, text in analyzed(servicer(), resources) if rule == "no-plain-password"]
-    assert told == [
-        ("no-plain-password", "ConfigMap data/cache-config: valkey.conf holds a password in plain text (requirepass)")
+def test_related_object_is_reported_by_the_stack_validation() -> None:
+    resources = [with_custom_labels(one) for one in (statefulset(), config_map("requirepass hunter2\nmaxmemory 1mb\n"))]
+    reported = [(rule, text) for rule, text in analyzed(servicer(), resources) if rule == "no-plain-password"]
+    assert reported == [
+        (
+            "no-plain-password",
+            "ConfigMap data/cache-config: valkey.conf contains a password in plain text (requirepass)",
+        )
     ]
 
 
 def struct(props: Any) -> Struct:
-    made = Struct()
-    made.update(props)
-    return made
+    result = Struct()
+    result.update(props)
+    return result
 
 
 def analyzed(
-    made: _PolicyAnalyzerServicer, resources: list[Resource], at_the_end: list[Resource] | None = None
+    pack: _PolicyAnalyzerServicer, resources: list[Resource], final: list[Resource] | None = None
 ) -> list[tuple[str, str]]:
-    """What the engine is told of them, as (rule, first line about the resource).
+    """Send the resources to the pack as the engine does, and return (rule, first line) of each violation.
 
-    `at_the_end`: what it lists then, with its outputs; without it the same, with nothing known.
+    `final` is the list for the stack validation. It defaults to the same resources without outputs.
     """
-    told = [
+    reported = [
         one
         for resource in resources
-        for one in made.Analyze(
+        for one in pack.Analyze(
             proto.AnalyzeRequest(
                 urn=resource.urn,
                 type=resource.type,
@@ -143,13 +149,13 @@ def analyzed(
             None,
         ).diagnostics
     ]
-    listed = [replace(one, props={}) for one in resources] if at_the_end is None else at_the_end
+    listed = [replace(one, props={}) for one in resources] if final is None else final
     entries = [
         proto.AnalyzerResource(urn=one.urn, type=one.type, name=one.name, properties=struct(one.props))
         for one in listed
     ]
-    told += made.AnalyzeStack(proto.AnalyzeStackRequest(resources=entries), None).diagnostics
-    return [(one.policyName, one.message.splitlines()[1]) for one in told]
+    reported += pack.AnalyzeStack(proto.AnalyzeStackRequest(resources=entries), None).diagnostics
+    return [(one.policyName, one.message.splitlines()[1]) for one in reported]
 
 
 @pytest.mark.parametrize("profile", PROFILES, ids=lambda path: path.stem)
@@ -164,128 +170,127 @@ def test_each_profile_sets_every_rule_and_nothing_else(profile: Path) -> None:
 
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.name)
-def test_defaults_are_valid_themselves(rule: Any) -> None:
+def test_parameter_defaults_match_their_schemas(rule: Any) -> None:
     for parameter in rule.all_parameters.values():
         jsonschema.validate(parameter.default, dict(parameter.schema))
         assert parameter.schema["description"]
 
 
-def test_names_are_unique_and_each_rule_judges() -> None:
+def test_rules_have_unique_names_and_a_check() -> None:
     assert len(BY_NAME) == len(RULES)
     for rule in RULES:
         assert rule.check or rule.stack_check
         assert all((rule.title, rule.reason, rule.remedy))
 
 
-def test_the_engine_is_told_of_every_rule_with_its_schema() -> None:
+def test_analyzer_info_lists_every_rule_with_its_schema() -> None:
     info = servicer().GetAnalyzerInfo(None, None)
     assert info.name == NAME
-    told = {policy.name: policy for policy in info.policies}
-    assert list(told) == [rule.name for rule in RULES]
+    reported = {policy.name: policy for policy in info.policies}
+    assert list(reported) == [rule.name for rule in RULES]
     for rule in RULES:
-        assert set(told[rule.name].configSchema.properties) == set(rule.all_parameters)
-        assert told[rule.name].remediation_steps == rule.remedy
+        assert set(reported[rule.name].configSchema.properties) == set(rule.all_parameters)
+        assert reported[rule.name].remediation_steps == rule.remedy
 
 
-def test_findings_reach_the_engine_under_their_rules_name() -> None:
+def test_violations_are_reported_under_the_rule_name() -> None:
     good = servicer("staging")
     assert analyzed(good, everything()) == []
     bad = [with_server(image="valkey/valkey:latest") if one.kind == "StatefulSet" else one for one in everything()]
-    assert analyzed(servicer("staging"), bad) == [
-        ("image-pinned", "StatefulSet data/cache: container server runs valkey/valkey:latest, whose tag latest moves")
-    ]
+    [(rule, message)] = analyzed(servicer("staging"), bad)
+    assert rule == "image-pinned"
+    assert message.startswith("StatefulSet data/cache: container server uses image valkey/valkey:latest")
 
 
-def test_what_pulumi_does_not_know_is_unknown_and_nothing_raises() -> None:
+def test_unknown_values_are_converted_without_raising() -> None:
     proxied = unknown_checking_proxy({"a": [1.0, UNKNOWN_STRING_VALUE], "b": UNKNOWN_STRING_VALUE, "c": {"d": None}})
-    assert plain(proxied) == {"a": [1.0, UNKNOWN], "b": UNKNOWN, "c": {"d": None}}
+    assert to_plain(proxied) == {"a": [1.0, UNKNOWN], "b": UNKNOWN, "c": {"d": None}}
 
 
-def test_an_image_that_is_not_known_yet_is_judged_when_it_is() -> None:
+def test_image_is_checked_once_it_is_known() -> None:
     assert "image-pinned" not in dict(analyzed(servicer(), [with_server(image=UNKNOWN_STRING_VALUE)]))
     assert "image-pinned" in dict(analyzed(servicer(), [with_server(image="valkey/valkey:latest")]))
 
 
-def test_the_same_resource_may_be_analyzed_again_with_other_inputs() -> None:
-    """As when an `up` does a preview first: what was read before must not stand in for what is now."""
-    made = servicer()
-    assert "image-pinned" not in dict(analyzed(made, [statefulset()]))
-    assert "image-pinned" in dict(analyzed(made, [with_server(image="valkey/valkey:latest")]))
+def test_second_analysis_of_a_resource_uses_the_new_inputs() -> None:
+    """`pulumi up` analyzes each resource twice: in the preview and in the update."""
+    pack = servicer()
+    assert "image-pinned" not in dict(analyzed(pack, [statefulset()]))
+    assert "image-pinned" in dict(analyzed(pack, [with_server(image="valkey/valkey:latest")]))
 
 
-def test_what_is_encrypted_in_the_stack_config_is_not_called_plain_text(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Pulumi hands all of it over as text, and names the keys in which something is secret."""
+def test_secret_stack_config_is_not_reported_as_plain_text(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Pulumi passes the config decrypted, together with the list of keys that contain secrets."""
     stack = "urn:pulumi:prod::team::pulumi:pulumi:Stack::team-prod"
     request = proto.AnalyzeRequest(urn=stack, type="pulumi:pulumi:Stack", name="team-prod")
     monkeypatch.setenv("PULUMI_CONFIG", json.dumps({"team:password": "hunter2", "team:more": '{"password": "x1"}'}))
-    for secret, told in ((["team:password", "team:more"], 0), (["team:more"], 1), ([], 2)):
+    for secret, count in ((["team:password", "team:more"], 0), (["team:more"], 1), ([], 2)):
         monkeypatch.setenv("PULUMI_CONFIG_SECRET_KEYS", json.dumps(secret))
         answer = servicer().Analyze(request, None)
-        assert len([one for one in answer.diagnostics if one.policyName == "no-plain-password"]) == told
+        assert len([one for one in answer.diagnostics if one.policyName == "no-plain-password"]) == count
 
 
-def test_a_state_that_can_not_be_read_fails_and_does_not_pass() -> None:
-    made = alone("data-kept", Before("acme/team/prod", ["sh", "-c", "echo no backend >&2; exit 3"]))
-    assert analyzed(made, everything())[0][1].endswith("the stack's state could not be read: no backend")
+@pytest.mark.parametrize("rule", [rule.name for rule in RULES if rule.needs_previous_state])
+@pytest.mark.parametrize(
+    ("stack", "command", "reason"),
+    [
+        (None, ["true"], Reason.NO_STACK),
+        (StackName("acme", "team", "prod"), ["false"], Reason.EXPORT_FAILED),
+        (StackName("acme", "team", "prod"), ["no-such-pulumi"], Reason.EXPORT_FAILED),
+    ],
+    ids=["no stack", "export fails", "no CLI"],
+)
+def test_unavailable_state_is_a_mandatory_violation(
+    monkeypatch: pytest.MonkeyPatch, rule: str, stack: StackName | None, command: list[str], reason: Reason
+) -> None:
+    monkeypatch.setenv("PULUMI_BACKEND_URL", "file:///state")
+    pack = single_rule(rule, PreviousState(stack, command))
+    slots = topology({"s0": "0-16383"})
+    request = proto.AnalyzeRequest(urn=slots.urn, type=slots.type, name=slots.name, properties=struct(slots.props))
+    [violation] = [
+        *pack.Analyze(request, None).diagnostics,
+        *pack.AnalyzeStack(proto.AnalyzeStackRequest(), None).diagnostics,
+    ]
+    assert (violation.policyName, violation.enforcementLevel) == (rule, proto.MANDATORY)
+    assert reason.value in violation.message
 
 
-def test_the_state_is_asked_for_where_the_update_runs(tmp_path: Path) -> None:
-    """Its `Pulumi.yaml` may name another backend; the pack runs in its own folder."""
-    (tmp_path / "pulumi").symlink_to(sys.executable)
-    (tmp_path / "project").mkdir()
-    child = "import os; from policies.state import folder_of; print(folder_of(os.getpid()))"
-    checkout = Path(__file__).parents[3]
-    parent = f"import subprocess, sys; subprocess.run([{sys.executable!r}, '-c', {child!r}], cwd={str(checkout)!r})"
-    told = subprocess.run(
-        [tmp_path / "pulumi", "-c", parent], cwd=tmp_path / "project", capture_output=True, text=True, check=True
-    )
-    assert told.stdout.strip() == str(tmp_path / "project")
-    assert folder_of(os.getpid(), "no such program") is None
-
-
-def test_what_a_program_keeps_secret_from_a_chart_is_not_called_plain_text() -> None:
+def test_secret_helm_value_is_not_reported_as_plain_text() -> None:
     kind = "kubernetes:helm.sh/v3:Release"
     secret = {SPECIAL_SIG_KEY: SPECIAL_SECRET_SIG, "value": "hunter2"}
 
-    def findings(password: object) -> list[str]:
+    def violations(password: object) -> list[str]:
         props = {"chart": "valkey", "values": {"auth": {"password": password}}}
         release = Resource(f"urn:pulumi:prod::team::{kind}::valkey", kind, "valkey", props)
         return [text for rule, text in analyzed(servicer(), [release]) if rule == "no-plain-password"]
 
-    assert findings(secret) == []
-    assert len(findings("hunter2")) == 1
+    assert violations(secret) == []
+    assert len(violations("hunter2")) == 1
 
 
-def test_what_is_deleted_is_gone_though_the_engine_lists_it() -> None:
-    """As it does after a refresh."""
+def test_deleted_resource_is_absent_even_if_the_engine_lists_it() -> None:
+    """After a refresh, the engine's final list includes resources that it is deleting."""
     there = everything()
     left = [one for one in there if one.kind not in ("StatefulSet", "NetworkPolicy")]
-    told = analyzed(alone("data-kept", Deployed(*there)), left, at_the_end=there)
-    assert told == [("data-kept", "StatefulSet data/cache: would be deleted, and what it holds with it")]
+    reported = analyzed(single_rule("data-kept", Deployed(*there)), left, final=there)
+    assert reported == [("data-kept", "StatefulSet data/cache: would be deleted, which can lose its data")]
     left = [one for one in there if one.kind != "NetworkPolicy"]
-    told = analyzed(alone("network-policy", Nothing()), left, at_the_end=there)
-    assert told == [("network-policy", "StatefulSet data/cache: no NetworkPolicy for ingress takes its Pods")]
+    reported = analyzed(single_rule("network-policy", Deployed()), left, final=there)
+    assert reported == [("network-policy", "StatefulSet data/cache: no ingress NetworkPolicy selects its Pods")]
 
 
-def test_a_replacement_is_seen_by_the_name_that_the_provider_gives_it() -> None:
-    """Whatever the reason is: the inputs still have the former name."""
+def test_replacement_is_detected_by_its_new_generated_name() -> None:
+    """The inputs of an auto-named replacement still have the old name, whatever caused the replacement."""
     metadata = {**claim().props["metadata"], "name": "data-0a1b2c3d"}
     before = replace(claim(), props={**claim().props, "metadata": metadata})
     after = replace(before, props={"metadata": {**metadata, "name": "data-4e5f6071"}})
-    assert analyzed(alone("data-kept", Deployed(before)), [before], at_the_end=[before]) == []
-    [(_, told)] = analyzed(alone("data-kept", Deployed(before)), [before], at_the_end=[after])
-    assert told.endswith("would be replaced, all its Pods or its data at once (metadata.name changed)")
-
-
-def test_what_a_program_only_looks_at_is_not_in_its_state() -> None:
-    entry = {"urn": "urn:pulumi:x::y::kubernetes:apps/v1:StatefulSet::z", "type": "kubernetes:apps/v1:StatefulSet"}
-    others = [{**entry, "external": True}, {**entry, "delete": True}]
-    assert resources_of({"deployment": {"resources": others}}) == {}
-    assert list(resources_of({"deployment": {"resources": [*others, entry]}})) == [entry["urn"]]
+    assert analyzed(single_rule("data-kept", Deployed(before)), [before], final=[before]) == []
+    [(_, reported)] = analyzed(single_rule("data-kept", Deployed(before)), [before], final=[after])
+    assert reported.endswith("would be replaced because metadata.name changed")
 
 
 def large() -> list[Registered]:
-    """A cluster of 16 shards with 2 replicas each."""
+    """Return the resources of a cluster of 16 shards with 2 replicas each."""
 
     def program() -> None:
         memory = Amounts(cpu="1", memory="4Gi")
@@ -300,14 +305,14 @@ def large() -> list[Registered]:
     return list(record(program))
 
 
-def test_it_takes_little_of_the_preview_of_a_large_cluster() -> None:
+def test_large_cluster_is_evaluated_within_the_budget() -> None:
     resources = [
         Resource(f"urn:pulumi:dev::valkey::valkey:index:Cluster${one.type}::{one.name}", one.type, one.name, one.inputs)
         for one in large()
     ]
     assert len(resources) > 80
-    made = servicer()
+    pack = servicer()
     started = time.process_time()
-    analyzed(made, resources)
+    analyzed(pack, resources)
     took = time.process_time() - started
     assert took < CPU_TIMEOUT_S, f"{took:.2f} s"

@@ -1,4 +1,4 @@
-"""Each rule finds its fault, is silent on the good case, and says nothing of what it can't know."""
+"""Each rule reports its bad cases, passes its good cases, and never reports on unknown values."""
 
 import copy
 import itertools
@@ -9,76 +9,80 @@ from typing import Any
 
 import pytest
 
-from policies.judging import judge, judge_stack
-from policies.model import UNKNOWN, Finding, Resource, Surroundings
+from policies.evaluate import evaluate, evaluate_stack
+from policies.model import UNKNOWN, Context, Resource, Violation
 from policies.rules import BY_NAME, RULES
 from tests.unit.policies import objects
 from tests.unit.policies.cases import BAD, GOOD, Case
 
-BADS = [(rule, case) for rule, cases in BAD.items() for case in cases]
-GOODS = [(rule, case) for rule, cases in GOOD.items() for case in cases]
+BAD_IDS = [(rule, case) for rule, cases in BAD.items() for case in cases]
+GOOD_IDS = [(rule, case) for rule, cases in GOOD.items() for case in cases]
 
 
 def all_of(case: Case) -> list[Resource]:
     return [*case.resources, *case.before]
 
 
-def found(rule_name: str, case: Case, resources: Sequence[Resource] | None = None) -> list[Finding]:
+def run_rule(rule_name: str, case: Case, resources: Sequence[Resource] | None = None) -> list[Violation]:
     rule = BY_NAME[rule_name]
     params = rule.params(case.params)
-    surroundings = Surroundings(case.config, lambda: {one.urn: one for one in case.before})
+    context = Context(case.config, lambda: {one.urn: one for one in case.before})
     given = list(case.resources if resources is None else resources)
-    each = itertools.chain.from_iterable(judge(rule, one, params, surroundings) for one in given)
-    return [*each, *judge_stack(rule, given, params, surroundings)]
+    each = itertools.chain.from_iterable(evaluate(rule, one, params, context) for one in given)
+    return [*each, *evaluate_stack(rule, given, params, context)]
 
 
-def test_every_rule_has_both_kinds_of_cases() -> None:
+def test_every_rule_has_good_and_bad_cases() -> None:
     assert list(BAD) == [rule.name for rule in RULES]
     assert sorted(GOOD) == sorted(BAD)
 
 
-@pytest.mark.parametrize(("rule", "case"), BADS)
-def test_it_finds_its_fault(rule: str, case: str) -> None:
-    findings = found(rule, BAD[rule][case])
-    words = BAD[rule][case].words
-    assert len(findings) == len(words), findings
-    for finding, part in zip(findings, words, strict=True):
-        assert part in finding.detail
+@pytest.mark.parametrize(("rule", "case"), BAD_IDS)
+def test_bad_case_is_reported(rule: str, case: str) -> None:
+    violations = run_rule(rule, BAD[rule][case])
+    expected = BAD[rule][case].expected
+    assert len(violations) == len(expected), violations
+    for violation, part in zip(violations, expected, strict=True):
+        assert part in violation.detail
 
 
-@pytest.mark.parametrize(("rule", "case"), BADS)
-def test_the_message_says_resource_reason_remedy_and_link_and_no_password(rule: str, case: str) -> None:
-    known = BY_NAME[rule]
-    for finding in found(rule, BAD[rule][case]):
-        told = known.tell(finding)
-        assert told.startswith(f"{finding.resource.kind} ")
-        assert finding.resource.name in told.splitlines()[0]
-        assert told.splitlines()[1:] == [f"Why: {known.reason}", f"Do: {known.remedy}", f"More: {known.link}"]
-        assert "hunter2" not in told
+@pytest.mark.parametrize(("rule", "case"), BAD_IDS)
+def test_message_has_resource_reason_fix_and_link_but_no_password(rule: str, case: str) -> None:
+    definition = BY_NAME[rule]
+    for violation in run_rule(rule, BAD[rule][case]):
+        message = definition.format_violation(violation)
+        assert message.startswith(f"{violation.resource.kind} ")
+        assert violation.resource.name in message.splitlines()[0]
+        assert message.splitlines()[1:] == [
+            f"Why: {definition.reason}",
+            f"Fix: {definition.remedy}",
+            f"Docs: {definition.link}",
+        ]
+        assert "hunter2" not in message
 
 
-@pytest.mark.parametrize(("rule", "case"), GOODS)
-def test_it_is_silent_on_the_good_case(rule: str, case: str) -> None:
-    assert found(rule, GOOD[rule][case]) == []
+@pytest.mark.parametrize(("rule", "case"), GOOD_IDS)
+def test_good_case_passes(rule: str, case: str) -> None:
+    assert run_rule(rule, GOOD[rule][case]) == []
 
 
 @pytest.mark.parametrize("rule", [rule.name for rule in RULES])
-def test_a_whole_good_instance_has_nothing_to_find(rule: str) -> None:
-    assert found(rule, Case(objects.everything())) == []
+def test_compliant_instance_passes(rule: str) -> None:
+    assert run_rule(rule, Case(objects.everything())) == []
 
 
 @pytest.mark.parametrize("rule", [rule.name for rule in RULES])
-def test_whatever_is_unknown_in_a_good_instance_is_no_finding(rule: str) -> None:
+def test_compliant_instance_passes_with_any_one_value_unknown(rule: str) -> None:
     everything = objects.everything()
-    for number, one in enumerate(everything):
-        for path in objects.paths(one.props):
-            vague = [*everything[:number], objects.vague(one, path), *everything[number + 1 :]]
-            assert found(rule, Case(vague)) == [], (one.label, path)
+    for index, resource in enumerate(everything):
+        for path in objects.paths(resource.props):
+            resources = [*everything[:index], objects.with_unknown(resource, path), *everything[index + 1 :]]
+            assert run_rule(rule, Case(resources)) == [], (resource.label, path)
 
 
-@pytest.mark.parametrize(("rule", "case"), BADS)
-def test_what_is_wholly_unknown_is_no_finding(rule: str, case: str) -> None:
-    """As in the preview of an empty stack: the objects are there, and nothing in them is known."""
+@pytest.mark.parametrize(("rule", "case"), BAD_IDS)
+def test_bad_case_passes_when_only_metadata_is_known(rule: str, case: str) -> None:
+    """Model the first preview of a stack, in which the objects are listed but their specs are unknown."""
     kept = ("metadata",)
     resources = [
         Resource(
@@ -91,56 +95,59 @@ def test_what_is_wholly_unknown_is_no_finding(rule: str, case: str) -> None:
         for one in BAD[rule][case].resources
         if one.is_kubernetes or one.type == objects.TOPOLOGY
     ]
-    told = [finding.detail for finding in found(rule, Case(resources, params=BAD[rule][case].params))]
-    # Labels and annotations are known all the same.
-    by_metadata = {"required-labels": r"has no label", "persistence-retained": r"is deleted with its instance"}
-    assert [detail for detail in told if not re.search(by_metadata.get(rule, "^$"), detail)] == []
+    details = [violation.detail for violation in run_rule(rule, Case(resources, params=BAD[rule][case].params))]
+    # Violations in labels and annotations are still expected.
+    by_metadata = {
+        "required-labels": r"missing required labels",
+        "persistence-retained": r"is deleted with its instance",
+    }
+    assert [detail for detail in details if not re.search(by_metadata.get(rule, "^$"), detail)] == []
 
 
 @pytest.mark.parametrize("rule", [rule.name for rule in RULES])
-def test_outputs_that_are_missing_are_unknown(rule: str) -> None:
+def test_resources_without_properties_pass(rule: str) -> None:
     bare = [Resource(one.urn, one.type, one.name, {}, protect=True) for one in objects.everything()]
-    assert found(rule, Case(bare)) == []
+    assert run_rule(rule, Case(bare)) == []
 
 
-OBJECTS = [(rule, case) for rule, case in BADS if any(one.is_kubernetes for one in all_of(BAD[rule][case]))]
+OBJECTS = [(rule, case) for rule, case in BAD_IDS if any(one.is_kubernetes for one in all_of(BAD[rule][case]))]
 
 
 @pytest.mark.parametrize(("rule", "case"), OBJECTS)
-def test_other_peoples_objects_are_nobodys_business_unless_asked(rule: str, case: str) -> None:
+def test_unrelated_objects_are_skipped_by_default(rule: str, case: str) -> None:
     bad = BAD[rule][case]
-    theirs = [objects.unlabelled(one) for one in bad.resources if one.is_kubernetes]
-    before = [objects.unlabelled(one) for one in bad.before if one.is_kubernetes]
-    assert found(rule, Case(theirs, params=bad.params, before=before)) == []
+    others = [objects.unrelated(one) for one in bad.resources if one.is_kubernetes]
+    before = [objects.unrelated(one) for one in bad.before if one.is_kubernetes]
+    assert run_rule(rule, Case(others, params=bad.params, before=before)) == []
 
 
-def test_when_asked_a_rule_judges_everything() -> None:
-    theirs = objects.unlabelled(objects.with_server(image="valkey/valkey:latest"))
-    case = Case([theirs], params={"scope": "all"})
-    assert [finding.detail for finding in found("image-pinned", case)] == [
-        "container server runs postgres/postgres:latest, whose tag latest moves"
+def test_scope_all_reports_an_unrelated_image() -> None:
+    others = objects.unrelated(objects.with_server(image="valkey/valkey:latest"))
+    case = Case([others], params={"scope": "all"})
+    assert [violation.detail for violation in run_rule("image-pinned", case)] == [
+        "container server uses image postgres/postgres:latest, which has the floating tag latest"
     ]
 
 
-@pytest.mark.parametrize("rule", list(dict.fromkeys(rule for rule, _ in OBJECTS if not BY_NAME[rule].valkey_alone)))
-def test_a_rule_that_can_be_asked_to_judge_everything_does(rule: str) -> None:
-    findings = []
+@pytest.mark.parametrize("rule", list(dict.fromkeys(rule for rule, _ in OBJECTS if not BY_NAME[rule].valkey_only)))
+def test_scope_all_works_for_every_rule_that_has_a_scope(rule: str) -> None:
+    violations = []
     for bad in BAD[rule].values():
-        theirs = [objects.unlabelled(one) for one in bad.resources if one.is_kubernetes]
-        before = [objects.unlabelled(one) for one in bad.before if one.is_kubernetes]
-        findings += found(rule, Case(theirs, params={**bad.params, "scope": "all"}, before=before))
-    assert findings
+        others = [objects.unrelated(one) for one in bad.resources if one.is_kubernetes]
+        before = [objects.unrelated(one) for one in bad.before if one.is_kubernetes]
+        violations += run_rule(rule, Case(others, params={**bad.params, "scope": "all"}, before=before))
+    assert violations
 
 
-@pytest.mark.parametrize(("rule", "case"), BADS)
-def test_what_is_exempt_is_left_alone(rule: str, case: str) -> None:
+@pytest.mark.parametrize(("rule", "case"), BAD_IDS)
+def test_exempt_resources_are_skipped(rule: str, case: str) -> None:
     bad = BAD[rule][case]
     names = [one.name for one in all_of(bad)]
-    assert found(rule, Case(bad.resources, (), {**bad.params, "exempt": names}, bad.config, bad.before)) == []
+    assert run_rule(rule, Case(bad.resources, (), {**bad.params, "exempt": names}, bad.config, bad.before)) == []
 
 
-#: What a rule finds in a thing that isn't a workload, beside the workload that it serves.
-SERVING = {
+#: For each rule, a violating object that is in scope only through the workload that it serves.
+RELATED = {
     "exposed-service": objects.service("NodePort"),
     "network-policy": objects.network_policy({"ports": [{"port": 16379.0}]}),
     "disruption-budget": objects.budget(maxUnavailable="100%"),
@@ -152,55 +159,55 @@ SERVING = {
 
 
 def raw(rule: str, **pods: Any) -> list[Resource]:
-    """A team's own Valkey without a label that says so, and what is wrong beside it."""
+    """Return a hand-written instance without Valkey labels, including the rule's object from RELATED."""
     claims = [{"name": "own", "persistentVolumeClaim": {"claimName": "data-cache-0"}}]
     volumes = [*objects.pod_spec()["volumes"], *claims]
     workload = objects.statefulset(spec=objects.pod_spec(volumes=volumes, **pods), volumeClaimTemplates=[])
-    beside = [one for one in objects.everything() if one.is_kubernetes and one.kind != "StatefulSet"]
+    supporting = [one for one in objects.everything() if one.is_kubernetes and one.kind != "StatefulSet"]
     if rule == "network-policy":
         cluster = objects.config_map("cluster-enabled yes\n")
-        beside = [cluster if one.kind == "ConfigMap" else one for one in beside]
+        supporting = [cluster if one.kind == "ConfigMap" else one for one in supporting]
     if rule == "exposed-service":
-        beside = [objects.config_map("port 6379\n") if one.kind == "ConfigMap" else one for one in beside]
-    serving = [SERVING[rule] if one.kind == SERVING[rule].kind else one for one in beside]
-    return [objects.plain_labels(one) for one in (workload, *serving)]
+        supporting = [objects.config_map("port 6379\n") if one.kind == "ConfigMap" else one for one in supporting]
+    related = [RELATED[rule] if one.kind == RELATED[rule].kind else one for one in supporting]
+    return [objects.with_custom_labels(one) for one in (workload, *related)]
 
 
-@pytest.mark.parametrize("rule", SERVING)
-def test_what_serves_a_valkey_without_labels_is_judged(rule: str) -> None:
+@pytest.mark.parametrize("rule", RELATED)
+def test_object_related_to_an_unlabeled_workload_is_checked(rule: str) -> None:
     params = {"classes": ["gold"]} if rule == "approved-storage-classes" else {}
     for resources in (raw(rule), raw(rule)[::-1]):
-        assert [one.resource.kind for one in found(rule, Case(resources, params=params))] == [SERVING[rule].kind]
+        assert [one.resource.kind for one in run_rule(rule, Case(resources, params=params))] == [RELATED[rule].kind]
 
 
-@pytest.mark.parametrize("rule", SERVING)
-def test_what_serves_others_is_theirs(rule: str) -> None:
-    """The same beside a Valkey that it doesn't select or mount, or of another namespace."""
+@pytest.mark.parametrize("rule", RELATED)
+def test_object_that_serves_another_workload_is_skipped(rule: str) -> None:
+    """The Valkey workload is in another namespace, or is neither selected by the object nor mounts it."""
     params = {"classes": ["gold"]} if rule == "approved-storage-classes" else {}
-    workload, *beside = raw(rule)
+    workload, *supporting = raw(rule)
     away = copy.deepcopy(dict(workload.props))
     away["metadata"]["namespace"] = "elsewhere"
     other = copy.deepcopy(dict(workload.props))
     other["spec"]["template"]["metadata"]["labels"] = {"app": "other"}
     other["spec"]["template"]["spec"]["volumes"] = []
     for props in (away, other):
-        resources = [Resource(workload.urn, workload.type, workload.name, props, protect=True), *beside]
-        assert {one.resource.kind for one in found(rule, Case(resources, params=params))} <= {"StatefulSet"}
+        resources = [Resource(workload.urn, workload.type, workload.name, props, protect=True), *supporting]
+        assert {one.resource.kind for one in run_rule(rule, Case(resources, params=params))} <= {"StatefulSet"}
 
 
-@pytest.mark.parametrize("rule", SERVING)
-def test_what_may_serve_a_valkey_is_no_finding_while_that_is_unknown(rule: str) -> None:
+@pytest.mark.parametrize("rule", RELATED)
+def test_object_is_skipped_while_its_relation_is_unknown(rule: str) -> None:
     params = {"classes": ["gold"]} if rule == "approved-storage-classes" else {}
     resources = raw(rule)
-    number = next(number for number, one in enumerate(resources) if one.kind == SERVING[rule].kind)
-    by_name = SERVING[rule].kind in ("ConfigMap", "PersistentVolumeClaim")
+    number = next(number for number, one in enumerate(resources) if one.kind == RELATED[rule].kind)
+    by_name = RELATED[rule].kind in ("ConfigMap", "PersistentVolumeClaim")
     selector = "podSelector" if rule == "network-policy" else "selector"
     for path in (("metadata",), ("metadata", "namespace"), ("metadata", "name") if by_name else ("spec", selector)):
-        there = [*resources[:number], objects.vague(resources[number], path), *resources[number + 1 :]]
-        assert found(rule, Case(there, params=params)) == [], path
+        there = [*resources[:number], objects.with_unknown(resources[number], path), *resources[number + 1 :]]
+        assert run_rule(rule, Case(there, params=params)) == [], path
 
 
-def test_the_environment_from_a_config_map_is_no_place_for_a_password() -> None:
+def test_password_in_an_env_config_map_is_reported() -> None:
     data = {"VALKEY_PASSWORD": "hunter2", "PASSWORD_FILE": "/x", "PASSWORD_SECRET": "s", "empty_password": ""}
     values = objects.resource("ConfigMap", "values", {"data": data})
     for field, entry in (
@@ -208,34 +215,36 @@ def test_the_environment_from_a_config_map_is_no_place_for_a_password() -> None:
         ("env", {"name": "P", "valueFrom": {"configMapKeyRef": {"name": "values", "key": "VALKEY_PASSWORD"}}}),
     ):
         workload = objects.statefulset(spec=objects.pod_spec(objects.container(**{field: [entry]})))
-        resources = [objects.plain_labels(workload), objects.plain_labels(values)]
-        told = [one.detail for one in found("no-plain-password", Case(resources))]
-        assert told == ["VALKEY_PASSWORD holds a password in plain text"]
+        resources = [objects.with_custom_labels(workload), objects.with_custom_labels(values)]
+        reported = [one.detail for one in run_rule("no-plain-password", Case(resources))]
+        assert reported == ["VALKEY_PASSWORD contains a password in plain text"]
 
 
-def test_a_claim_that_is_declared_beside_its_stateful_set_is_the_servers() -> None:
-    beside = objects.plain_labels(Resource(**{**vars(objects.claim()), "protect": False}))
-    workload = objects.plain_labels(objects.statefulset())
-    assert [one.resource.kind for one in found("protected", Case([workload, beside]))] == ["PersistentVolumeClaim"]
-    other = objects.plain_labels(objects.statefulset("other"))
-    assert found("protected", Case([other, beside])) == []
+def test_pvc_named_after_a_volume_claim_template_is_in_scope() -> None:
+    supporting = objects.with_custom_labels(Resource(**{**vars(objects.claim()), "protect": False}))
+    workload = objects.with_custom_labels(objects.statefulset())
+    assert [one.resource.kind for one in run_rule("protected", Case([workload, supporting]))] == [
+        "PersistentVolumeClaim"
+    ]
+    other = objects.with_custom_labels(objects.statefulset("other"))
+    assert run_rule("protected", Case([other, supporting])) == []
 
 
-def test_a_container_called_server_is_one_of_ours_only() -> None:
-    """A page for the administrators, labelled as a part of Valkey, has no data."""
+def test_container_name_server_identifies_valkey_only_in_components() -> None:
+    """An admin UI with Valkey labels and a container named `server` is not a Valkey server."""
     page = objects.pods(containers=[objects.container(image="acme/page:1.0.0", command=["page"])])
-    assert found("disruption-budget", Case([page])) == []
+    assert run_rule("disruption-budget", Case([page])) == []
     ours = replace(page, urn="urn:pulumi:x::valkey::valkey:index:Cluster$kubernetes:apps/v1:StatefulSet::cache")
-    assert len(found("disruption-budget", Case([ours]))) == 1
+    assert len(run_rule("disruption-budget", Case([ours]))) == 1
 
 
-def test_a_service_without_a_selector_that_is_of_no_instance_takes_no_pods() -> None:
+def test_selectorless_service_is_matched_by_its_instance_label() -> None:
     resources = [objects.statefulset(), objects.config_map("port 6379\n")]
     for selector in ({}, None):
         service = objects.service("NodePort", selector=selector)
-        assert found("exposed-service", Case([*resources, objects.plain_labels(service)])) == []
-        # But one of an instance's own leads to that, whoever writes its endpoints.
-        assert len(found("exposed-service", Case([*resources, service]))) == 1
+        assert run_rule("exposed-service", Case([*resources, objects.with_custom_labels(service)])) == []
+        # With the instance label, the Service is assumed to lead to the instance's Pods.
+        assert len(run_rule("exposed-service", Case([*resources, service]))) == 1
 
 
 @pytest.mark.parametrize(
@@ -250,51 +259,54 @@ def test_a_service_without_a_selector_that_is_of_no_instance_takes_no_pods() -> 
     ],
     ids=str,
 )
-def test_everybody_may_be_called_by_many_names(peer: dict[str, Any]) -> None:
+def test_each_form_of_all_sources_is_recognized(peer: dict[str, Any]) -> None:
     policy = objects.network_policy({"ports": [{"port": 16379.0}], "from": [{"podSelector": {"x": "y"}}, peer]})
-    assert len(found("network-policy", Case([objects.statefulset(), policy]))) == 1
+    assert len(run_rule("network-policy", Case([objects.statefulset(), policy]))) == 1
 
 
-def test_a_deleted_claim_of_a_valkey_without_labels_is_told_of() -> None:
-    workload, *beside = raw("protected")
-    gone = [one for one in beside if one.kind == "PersistentVolumeClaim"]
-    told = found("data-kept", Case([workload], before=[workload, *gone]))
-    assert [one.resource.kind for one in told] == ["PersistentVolumeClaim"]
+def test_deleted_pvc_of_an_unlabeled_workload_is_reported() -> None:
+    workload, *supporting = raw("protected")
+    gone = [one for one in supporting if one.kind == "PersistentVolumeClaim"]
+    reported = run_rule("data-kept", Case([workload], before=[workload, *gone]))
+    assert [one.resource.kind for one in reported] == ["PersistentVolumeClaim"]
 
 
 SERVERS = {
-    "the project's": {"image": "valkey/valkey:9.1.2"},
+    "official image": {"image": "valkey/valkey:9.1.2"},
     "with modules": {"image": "mirror.example:5000/x/valkey-bundle@sha256:" + "1" * 64},
-    "a distributor's": {"image": "bitnami/valkey-cluster"},
-    "a line's own": {"image": "quay.io/sclorg/valkey-8-c10s"},
+    "Bitnami image": {"image": "bitnami/valkey-cluster"},
+    "versioned image name": {"image": "quay.io/sclorg/valkey-8-c10s"},
     "by its command": {"image": "acme/cache:1", "command": ["/usr/bin/valkey-server", "/x.conf"]},
     "behind an init": {"image": "acme/cache:1", "command": ["tini", "--"], "args": ["valkey-sentinel", "/x.conf"]},
     "in a script": {"image": "acme/cache:1", "command": ["sh", "-c", "cp /a /b && exec valkey-server /b --port 1"]},
-    "behind a wait for another": {
+    "after a wait loop": {
         "image": "valkey/valkey:9",
         "command": ["sh", "-c", "until valkey-cli -h x ping; do :; done; exec valkey-server /b"],
     },
-    "behind its image's own script": {
+    "through the entrypoint script": {
         "image": "valkey/valkey",
         "command": ["sh", "-c", "valkey-cli --version; exec docker-entrypoint.sh valkey-server /etc/v.conf"],
     },
-    "with tools before it": {
+    "through several wrappers": {
         "image": "acme/cache:1",
         "command": ["sh", "-c", "ls; exec tini -- gosu valkey nice -n 5 valkey-server /b"],
     },
     "with a variable": {"image": "acme/cache:1", "command": ["sh", "-c", "A=1 B=2 valkey-server /b"]},
     "in a longer script": {"image": "acme/cache:1", "command": ["sh", "-c", "set -e\nvalkey-server /b\n"]},
 }
-NO_SERVERS = {
+NON_SERVERS = {
     "an exporter": {"image": "example/valkey-exporter:latest"},
     "an operator": {"image": "example/valkey-operator:1", "args": ["--server", "valkey-server"]},
     "a tool": {"image": "valkey-admin"},
-    "another's server": {"image": "redis:8"},
-    "a backup by the server's image": {"image": "valkey/valkey:9", "command": ["valkey-cli", "--rdb", "/x"]},
-    "a wait for a name": {"image": "busybox", "command": ["nc", "-z", "valkey-server", "6379"]},
-    "a tool with a limit": {"image": "valkey/valkey:9", "command": ["timeout", "60", "valkey-cli", "ping"]},
+    "Redis": {"image": "redis:8"},
+    "backup with valkey-cli": {"image": "valkey/valkey:9", "command": ["valkey-cli", "--rdb", "/x"]},
+    "host named valkey-server": {"image": "busybox", "command": ["nc", "-z", "valkey-server", "6379"]},
+    "valkey-cli under timeout": {"image": "valkey/valkey:9", "command": ["timeout", "60", "valkey-cli", "ping"]},
     "a toolbox": {"image": "valkey/valkey:9", "command": ["sh", "-c", "sleep infinity"]},
-    "a wait by it": {"image": "valkey/valkey:9", "command": ["sh", "-c", "until valkey-cli ping; do sleep 1; done"]},
+    "wait loop with valkey-cli": {
+        "image": "valkey/valkey:9",
+        "command": ["sh", "-c", "until valkey-cli ping; do sleep 1; done"],
+    },
     "an installation": {
         "image": "debian",
         "command": ["sh", "-c", "env DEBIAN_FRONTEND=noninteractive apt-get install -y valkey-server"],
@@ -307,62 +319,62 @@ NO_SERVERS = {
 }
 
 
-def _unlabelled_running(fields: dict[str, Any]) -> Resource:
+def _unlabeled_workload(fields: dict[str, Any]) -> Resource:
     stated = {"command": None, **fields}
-    return objects.plain_labels(objects.statefulset(spec=objects.pod_spec(objects.container("main", **stated))))
+    return objects.with_custom_labels(objects.statefulset(spec=objects.pod_spec(objects.container("main", **stated))))
 
 
-@pytest.mark.parametrize("which", SERVERS)
-def test_what_runs_the_server_is_judged(which: str) -> None:
-    assert len(found("disruption-budget", Case([_unlabelled_running(SERVERS[which])]))) == 1
+@pytest.mark.parametrize("name", SERVERS)
+def test_server_is_detected(name: str) -> None:
+    assert len(run_rule("disruption-budget", Case([_unlabeled_workload(SERVERS[name])]))) == 1
 
 
-@pytest.mark.parametrize("which", NO_SERVERS)
-def test_what_is_only_called_after_it_is_not(which: str) -> None:
-    workload = _unlabelled_running(NO_SERVERS[which])
+@pytest.mark.parametrize("name", NON_SERVERS)
+def test_non_server_is_not_detected(name: str) -> None:
+    workload = _unlabeled_workload(NON_SERVERS[name])
     for rule in BY_NAME:
-        assert found(rule, Case([workload])) == [], rule
+        assert run_rule(rule, Case([workload])) == [], rule
 
 
-def test_no_shape_of_an_object_breaks_a_rule() -> None:
+def test_malformed_objects_do_not_crash_any_rule() -> None:
     odds = itertools.cycle([None, [], {}, "x", 1.5, True, float("inf"), float("nan"), [None], [[]], {"a": [1]}])
     everything = [*objects.everything(), objects.topology({"s0": "0-16383"})]
     for number, one in [*enumerate(everything)] * 3:
         for path in objects.paths(one.props):
-            spoilt = [*everything[:number], objects.spoilt(one, path, next(odds)), *everything[number + 1 :]]
+            malformed = [*everything[:number], objects.with_value(one, path, next(odds)), *everything[number + 1 :]]
             for rule in BY_NAME:
-                found(rule, Case(spoilt, params={"maxSlots": 0}, before=everything))
+                run_rule(rule, Case(malformed, params={"maxSlots": 0}, before=everything))
 
 
-def test_a_component_of_ours_is_ours_whatever_its_labels() -> None:
+def test_child_of_a_component_is_in_scope_without_labels() -> None:
     urn = "urn:pulumi:prod::team::valkey:index:Cluster$kubernetes:apps/v1:StatefulSet::x"
     bare = Resource(urn, "kubernetes:apps/v1:StatefulSet", "x", {"spec": {"replicas": 1.0}})
-    assert len(found("protected", Case([bare]))) == 1
+    assert len(run_rule("protected", Case([bare]))) == 1
 
 
-def test_a_shard_that_is_exempt_does_not_stand_for_the_others() -> None:
+def test_exempt_shard_does_not_hide_the_other_shards() -> None:
     shards = [objects.statefulset(f"cache-s{shard}") for shard in range(2)]
-    for exempt, told in (("cache-s0", "cache-s1"), ("cache-s1", "cache-s0")):
-        findings = found("disruption-budget", Case(shards, params={"exempt": [exempt]}))
-        assert [finding.resource.name for finding in findings] == [told]
+    for exempt, reported in (("cache-s0", "cache-s1"), ("cache-s1", "cache-s0")):
+        violations = run_rule("disruption-budget", Case(shards, params={"exempt": [exempt]}))
+        assert [violation.resource.name for violation in violations] == [reported]
 
 
-def test_a_resource_is_exempt_by_either_of_its_names() -> None:
+def test_exempt_matches_the_pulumi_or_the_kubernetes_name() -> None:
     workload = replace(objects.statefulset("cache"), name="of-the-program")
     for name, count in (("cache", 0), ("of-the-*", 0), ("other", 1)):
-        assert len(found("disruption-budget", Case([workload], params={"exempt": [name]}))) == count
+        assert len(run_rule("disruption-budget", Case([workload], params={"exempt": [name]}))) == count
 
 
 @pytest.mark.parametrize("server_first", [True, False])
-def test_a_sentinel_beside_a_server_hides_nothing_of_it(server_first: bool) -> None:  # noqa: FBT001
+def test_sentinel_sidecar_does_not_hide_the_server(server_first: bool) -> None:  # noqa: FBT001
     sentinel = objects.container("sentinel", command=["valkey-sentinel", "/etc/sentinel.conf"])
     both = [objects.container(), sentinel] if server_first else [sentinel, objects.container()]
     workload = objects.statefulset("cache")
     workload.props["spec"]["template"]["spec"]["containers"] = both
-    assert len(found("disruption-budget", Case([workload]))) == 1
-    assert len(found("protected", Case([replace(workload, protect=False)]))) == 1
+    assert len(run_rule("disruption-budget", Case([workload]))) == 1
+    assert len(run_rule("protected", Case([replace(workload, protect=False)]))) == 1
 
 
-def test_an_instance_is_told_of_once() -> None:
+def test_violation_is_reported_once_per_instance() -> None:
     shards = [objects.statefulset(f"cache-s{shard}") for shard in range(16)]
-    assert len(found("disruption-budget", Case(shards))) == 1
+    assert len(run_rule("disruption-budget", Case(shards))) == 1

@@ -1,4 +1,4 @@
-"""For each rule: what it must find, and with which words, and what it must let pass."""
+"""Test cases for each rule: BAD cases with the expected violations, and GOOD cases that must pass."""
 
 from policies.rules import RULES
 from tests.unit.policies.cases import (

@@ -1,4 +1,4 @@
-"""Cases of the rules about who gets in."""
+"""Cases for the rules on TLS, authentication and network access."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from tests.unit.policies.objects import (
     resource,
     sentinels,
     service,
-    spoilt,
     statefulset,
     with_server,
+    with_value,
 )
 
 CLUSTER = "cluster-enabled yes\n"
@@ -25,39 +25,39 @@ NO_SECRET = [{"name": "config", "configMap": {"name": "cache-config"}}]
 
 BAD: Cases = {
     "tls": {
-        "plaintext": Case([statefulset(), config_map("port 6379\n")], ["don't listen for TLS"]),
-        "both": Case([statefulset(), config_map("tls-port 6380\n")], ["listen in plaintext beside TLS"]),
+        "plaintext": Case([statefulset(), config_map("port 6379\n")], ["TLS is disabled"]),
+        "TLS and plaintext": Case([statefulset(), config_map("tls-port 6380\n")], ["plaintext port is open"]),
     },
     "default-user-closed": {
-        "nopass": one(config_map("user default on nopass ~* +@all\n"), "valkey.conf opens the user default"),
-        "no Secret at all": one(pods(volumes=NO_SECRET), "its Pods get no Secret"),
+        "nopass": one(config_map("user default on nopass ~* +@all\n"), "valkey.conf allows user default"),
+        "no Secret at all": one(pods(volumes=NO_SECRET), "uses no Secret"),
         "nopass in an ACL file": one(
             resource("ConfigMap", "cache-acl", {"data": {"users.acl": "user default on nopass ~* &* +@all\n"}}),
-            "users.acl opens the user default",
+            "users.acl allows user default",
         ),
         "nopass on the command line": one(
             with_server(command=["valkey-server", "--user", "default", "on", "nopass", "~*", "+@all"]),
-            "its command line opens the user default without a password (nopass)",
+            "command line allows user default to connect without a password (nopass)",
         ),
-        "the same in one argument": one(
+        "nopass in a single argument": one(
             with_server(command=["valkey-server", "--user", "default on nopass ~* +@all"]), "(nopass)"
         ),
-        "another user that reads all": one(
+        "nopass on a read-only user": one(
             config_map("user default off\nuser ro on nopass ~* +@read\n"),
-            "valkey.conf opens the user ro without a password (nopass)",
+            "valkey.conf allows user ro to connect without a password (nopass)",
         ),
-        "in capitals": one(config_map("USER default ON NOPASS ~* +@ALL\n"), "(nopass)"),
+        "uppercase rules": one(config_map("USER default ON NOPASS ~* +@ALL\n"), "(nopass)"),
         "off, and then on": one(config_map("user default off >x on nopass ~* +@all\n"), "(nopass)"),
         "an empty password": one(config_map('requirepass ""\n'), "(requirepass is empty)"),
         "an empty password on the command line": one(
             with_server(command=["valkey-server", "--requirepass", ""]), "(requirepass is empty)"
         ),
-        "no Secret but certificates": one(
-            pods(volumes=[{"name": "tls", "secret": {"secretName": "cache-tls"}}]), "its Pods get no Secret"
+        "only a TLS Secret": one(
+            pods(volumes=[{"name": "tls", "secret": {"secretName": "cache-tls"}}]), "uses no Secret"
         ),
-        "a user beside the default": one(
+        "password only for another user": one(
             statefulset(spec=pod_spec(container(args=["--user", "app", "on", ">$(P)"]), volumes=NO_SECRET)),
-            "its Pods get no Secret",
+            "uses no Secret",
         ),
         "only a sidecar has a Secret": one(
             pods(
@@ -72,48 +72,48 @@ BAD: Cases = {
                 ],
                 volumes=NO_SECRET,
             ),
-            "its Pods get no Secret",
+            "uses no Secret",
         ),
         "a file of one line": one(
             resource("ConfigMap", "cache-acl", {"data": {"users": "user default on nopass ~* +@all"}}),
-            "users opens the user",
+            "users allows user",
         ),
-        "no Secret but a certificate of another name": one(
-            pods(volumes=[{"name": "tls", "secret": {"secretName": "cache-crt"}}]), "its Pods get no Secret"
+        "only a -crt Secret": one(
+            pods(volumes=[{"name": "tls", "secret": {"secretName": "cache-crt"}}]), "uses no Secret"
         ),
     },
     "network-policy": {
-        "none": Case([statefulset()], ["no NetworkPolicy for ingress takes its Pods"]),
-        "for egress only": Case([statefulset(), network_policy(policyTypes=["Egress"])], ["no NetworkPolicy"]),
+        "none": Case([statefulset()], ["no ingress NetworkPolicy"]),
+        "for egress only": Case([statefulset(), network_policy(policyTypes=["Egress"])], ["no ingress NetworkPolicy"]),
         "of another namespace": Case(
             [
                 statefulset(),
                 resource("NetworkPolicy", "cache", {"metadata": {"name": "cache", "namespace": "other"}, "spec": {}}),
             ],
-            ["no NetworkPolicy"],
+            ["no ingress NetworkPolicy"],
         ),
-        "the bus for everybody": Case(
-            [statefulset(), network_policy({"ports": [{"port": 16379.0}]})], ["lets everybody reach the cluster bus"]
+        "bus open to all sources": Case(
+            [statefulset(), network_policy({"ports": [{"port": 16379.0}]})], ["cluster bus (port 16379)"]
         ),
-        "everything for everybody": Case([statefulset(), network_policy({})], ["lets everybody reach the cluster bus"]),
-        "the world but some": Case(
+        "all ports open to all sources": Case([statefulset(), network_policy({})], ["cluster bus (port 16379)"]),
+        "0.0.0.0/0 with exceptions": Case(
             [
                 statefulset(),
                 network_policy({"from": [{"ipBlock": {"cidr": "0.0.0.0/0", "except": ["10.0.0.0/8"]}}]}),
             ],
             ["the cluster bus"],
         ),
-        "by the port's own name": Case(
+        "named bus port": Case(
             [
                 with_server(ports=[{"name": "gossip", "containerPort": 16379.0}]),
                 network_policy({"ports": [{"port": "gossip"}]}),
             ],
             ["the cluster bus"],
         ),
-        "a range for everybody": Case(
+        "port range includes the bus": Case(
             [statefulset(), network_policy({"ports": [{"port": 6379.0, "endPort": 20000.0}]})], ["the cluster bus"]
         ),
-        "the bus of another port": Case(
+        "bus port derived from a custom port": Case(
             [
                 statefulset(),
                 config_map(f"{CLUSTER}port 7000\n"),
@@ -121,7 +121,7 @@ BAD: Cases = {
             ],
             ["the cluster bus (port 17000)"],
         ),
-        "a bus with a port of its own": Case(
+        "explicit cluster-port": Case(
             [
                 statefulset(),
                 config_map(f"{CLUSTER}cluster-port 7001\n"),
@@ -132,46 +132,46 @@ BAD: Cases = {
     },
     "exposed-service": {
         "a load balancer without TLS": Case(
-            [statefulset(), config_map("port 6379\n"), service("LoadBalancer")], ["is a LoadBalancer without TLS"]
+            [statefulset(), config_map("port 6379\n"), service("LoadBalancer")], ["LoadBalancer without TLS"]
         ),
-        "a port of the nodes, open to all": Case(
+        "NodePort without TLS or password": Case(
             [pods(volumes=NO_SECRET), config_map("port 6379\n"), service("NodePort")],
-            ["is a NodePort without TLS and without a password"],
+            ["NodePort without TLS and without a password"],
         ),
-        "one Pod of it": Case(
+        "Service for a single Pod": Case(
             [
                 statefulset(),
                 config_map("port 6379\n"),
                 service("LoadBalancer", selector={"statefulset.kubernetes.io/pod-name": "cache-0"}),
             ],
-            ["is a LoadBalancer without TLS"],
+            ["LoadBalancer without TLS"],
         ),
-        "the plaintext port beside TLS": Case(
+        "targets the plaintext port": Case(
             [
                 statefulset(),
                 config_map("tls-port 6380\nport 6379\n"),
                 service("LoadBalancer", ports=[{"port": 1.0, "targetPort": 6379.0}]),
             ],
-            ["is a LoadBalancer without TLS"],
+            ["LoadBalancer without TLS"],
         ),
-        "Sentinels": Case([*sentinels(3.0), service("NodePort")], ["is a NodePort without TLS"]),
-        "whose endpoints are written": Case(
+        "Sentinels": Case([*sentinels(3.0), service("NodePort")], ["NodePort without TLS"]),
+        "selectorless Service": Case(
             [statefulset(), config_map("port 6379\n"), service("LoadBalancer", selector=None)],
-            ["is a LoadBalancer without TLS"],
+            ["LoadBalancer without TLS"],
         ),
-        "external addresses": Case(
+        "externalIPs": Case(
             [statefulset(), config_map("port 6379\n"), service(externalIPs=["203.0.113.7"])],
-            ["is a ClusterIP without TLS"],
+            ["externalIPs without TLS"],
         ),
-        "open by its configuration": Case(
+        "nopass in the config": Case(
             [statefulset(), config_map("tls-port 6379\nport 0\nuser default on nopass\n"), service("LoadBalancer")],
-            ["is a LoadBalancer without a password"],
+            ["LoadBalancer without a password"],
         ),
     },
 }
 
 GOOD: Cases = {
-    "tls": {"nothing but TLS": Case([statefulset(), config_map()])},
+    "tls": {"TLS only": Case([statefulset(), config_map()])},
     "default-user-closed": {
         "by the environment": one(
             statefulset(
@@ -184,13 +184,15 @@ GOOD: Cases = {
             pods(volumes=[{"name": "s", "projected": {"sources": [{"secret": {"name": "cache-auth"}}]}}])
         ),
         "the default user off": one(config_map("user default off nopass\n")),
-        "a user of probes": one(config_map("user default off\nuser probe on nopass +ping\n")),
-        "a password that another rule objects to": Case(
+        "probe user without key access": one(config_map("user default off\nuser probe on nopass +ping\n")),
+        "plaintext password is left to no-plain-password": Case(
             [pods(volumes=NO_SECRET), config_map("requirepass hunter2\nport 6379\n")]
         ),
-        "a Secret of a region": one(pods(volumes=[{"name": "s", "secret": {"secretName": "ca-central-auth"}}])),
-        "nopass taken back": one(config_map("user default on nopass resetpass >${PASSWORD}\n")),
-        "no password, but users from elsewhere": one(config_map('requirepass ""\naclfile /secret/users.acl\n')),
+        "Secret name that starts with ca-": one(
+            pods(volumes=[{"name": "s", "secret": {"secretName": "ca-central-auth"}}])
+        ),
+        "resetpass after nopass": one(config_map("user default on nopass resetpass >${PASSWORD}\n")),
+        "empty requirepass with an aclfile": one(config_map('requirepass ""\naclfile /secret/users.acl\n')),
         "injected": one(
             statefulset(
                 template={
@@ -217,7 +219,9 @@ GOOD: Cases = {
         "by the hash of a password": Case(
             [pods(volumes=NO_SECRET), config_map("user default on #0123abcd ~* +@all\nport 6379\n")]
         ),
-        "nobody is the default": Case([pods(volumes=NO_SECRET), config_map("user default off\nuser app on #01 ~*\n")]),
+        "default user disabled without a Secret": Case(
+            [pods(volumes=NO_SECRET), config_map("user default off\nuser app on #01 ~*\n")]
+        ),
         "by a reference that a webhook fills in": one(
             pods(
                 containers=[container(env=[{"name": "VALKEY_PASSWORD", "value": "vault:secret/data/valkey#password"}])],
@@ -227,13 +231,13 @@ GOOD: Cases = {
     },
     "network-policy": {
         "for the whole namespace": Case([statefulset(), network_policy(podSelector={})]),
-        "closed": Case([statefulset(), network_policy(ingress=[])]),
+        "deny all": Case([statefulset(), network_policy(ingress=[])]),
         "by default for ingress": Case([statefulset(), network_policy(policyTypes=[])]),
         "a private network": Case([statefulset(), network_policy({"from": [{"ipBlock": {"cidr": "10.0.0.0/8"}}]})]),
-        "the bus of a server that has none": Case(
+        "cluster mode disabled": Case(
             [statefulset(), config_map("appendonly yes\n"), network_policy({"ports": [{"port": 16379.0}]})]
         ),
-        "a policy of another kind by the same name": Case(
+        "Calico NetworkPolicy is ignored": Case(
             [
                 statefulset(),
                 network_policy(),
@@ -244,17 +248,17 @@ GOOD: Cases = {
         ),
     },
     "exposed-service": {
-        "with both": Case([statefulset(), config_map(), service("LoadBalancer")]),
-        "only TLS of both": Case(
+        "TLS and password": Case([statefulset(), config_map(), service("LoadBalancer")]),
+        "targets only the TLS port": Case(
             [
                 statefulset(),
                 config_map("tls-port 6380\nport 6379\n"),
                 service("LoadBalancer", ports=[{"port": 6379.0, "targetPort": 6380.0}]),
             ]
         ),
-        "inside": Case([pods(volumes=NO_SECRET), config_map("port 6379\n"), service()]),
+        "ClusterIP Service": Case([pods(volumes=NO_SECRET), config_map("port 6379\n"), service()]),
         "of other Pods": Case([statefulset(), config_map("port 1\n"), service("NodePort", selector={"app": "web"})]),
-        "an exporter's port alone": Case(
+        "targets only the exporter": Case(
             [
                 pods(
                     containers=[
@@ -268,12 +272,12 @@ GOOD: Cases = {
                 service("NodePort", ports=[{"port": 9121.0}]),
             ]
         ),
-        "a load balancer of the private network": Case(
+        "internal load balancers": Case(
             [
                 statefulset(),
                 config_map("port 6379\n"),
                 service("LoadBalancer", loadBalancerSourceRanges=["10.0.0.0/8"]),
-                spoilt(
+                with_value(
                     service("LoadBalancer"),
                     ("metadata", "annotations"),
                     {"networking.gke.io/load-balancer-type": "Internal"},

@@ -1,4 +1,4 @@
-"""What a case is."""
+"""The type of a rule test case."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from policies.model import Resource
 
 @dataclass(frozen=True)
 class Case:
-    """Resources, and the words of each finding in their order; none: there is nothing to find."""
+    """The inputs of a rule, and one expected substring per violation, in order. `before` is the previous state."""
 
     resources: Sequence[Resource]
-    words: Sequence[str] = ()
+    expected: Sequence[str] = ()
     params: Mapping[str, Any] = field(default_factory=dict[str, Any])
     config: Mapping[str, str] = field(default_factory=dict[str, str])
     before: Sequence[Resource] = ()
 
 
 Cases = Mapping[str, Mapping[str, Case]]
-"""Rule → what the case is about → the case."""
+"""Cases by rule name and case name."""
 
 
-def one(thing: Resource, *words: str, **params: Any) -> Case:
-    """A case of a single resource; `params`: those of the rule."""
-    return Case([thing], words, params)
+def one(resource: Resource, *expected: str, **params: Any) -> Case:
+    """Return a case with a single resource. `params` are the rule's parameters."""
+    return Case([resource], expected, params)

@@ -1,4 +1,4 @@
-"""Cases of the rules about what is run."""
+"""Cases for the rules on images."""
 
 from __future__ import annotations
 
@@ -7,18 +7,20 @@ from tests.unit.policies.objects import container, pod_spec, pods, resource, sid
 
 BAD: Cases = {
     "image-pinned": {
-        "no tag": one(with_server(image="valkey/valkey"), "container server runs valkey/valkey, which names neither"),
-        "latest": one(with_server(image="valkey/valkey:latest"), "whose tag latest moves"),
-        "a line": one(with_server(image="mirror.example:5000/valkey/valkey:9.1"), "whose tag 9.1 moves"),
-        "not even a line": one(with_server(image="valkey/valkey:9"), "whose tag 9 moves", require="line"),
-        "a tag where a digest is asked for": one(
+        "no tag": one(
+            with_server(image="valkey/valkey"), "container server uses image valkey/valkey, which has no tag"
+        ),
+        "latest": one(with_server(image="valkey/valkey:latest"), "floating tag latest"),
+        "minor version": one(with_server(image="mirror.example:5000/valkey/valkey:9.1"), "floating tag 9.1"),
+        "major version": one(with_server(image="valkey/valkey:9"), "floating tag 9", require="line"),
+        "tag when a digest is required": one(
             with_server(image="valkey/valkey:9.1.2"),
-            "runs valkey/valkey:9.1.2, which names no digest",
+            "image valkey/valkey:9.1.2, which has no digest",
             require="digest",
         ),
-        "a native sidecar": Case([sidecar()], ["container agent runs python:3.13.1-slim"], {"require": "digest"}),
+        "a native sidecar": Case([sidecar()], ["container agent uses image python:3.13.1-slim"], {"require": "digest"}),
         "an init container": one(
-            pods(initContainers=[container("setup", image="valkey/valkey:9")]), "init container setup runs"
+            pods(initContainers=[container("setup", image="valkey/valkey:9")]), "init container setup uses image"
         ),
         "a CronJob": one(
             resource(
@@ -30,52 +32,56 @@ BAD: Cases = {
                     }
                 },
             ),
-            "whose tag edge moves",
+            "floating tag edge",
         ),
-        "a moving word beside a number": one(with_server(image="valkey/valkey:9.1.2-latest"), "9.1.2-latest moves"),
-        "a nightly build": one(with_server(image="valkey/valkey:nightly-2025.10.11"), "2025.10.11 moves"),
-        "a volume": one(
+        "version with latest suffix": one(with_server(image="valkey/valkey:9.1.2-latest"), "floating tag 9.1.2-latest"),
+        "a nightly build": one(
+            with_server(image="valkey/valkey:nightly-2025.10.11"), "floating tag nightly-2025.10.11"
+        ),
+        "image volume": one(
             pods(volumes=[{"name": "modules", "image": {"reference": "acme/modules:edge"}}]),
-            "volume modules holds acme/modules:edge, whose tag edge moves",
+            "volume modules uses image acme/modules:edge, which has the floating tag edge",
         ),
         "a ReplicationController": one(
             resource(
                 "ReplicationController", "cache", {"spec": {"template": {"spec": pod_spec(container(image="x:1"))}}}
             ),
-            "whose tag 1 moves",
+            "floating tag 1",
         ),
         "a PodTemplate": one(
             resource("PodTemplate", "cache", {"template": {"spec": pod_spec(container(image="x:1"))}}),
-            "whose tag 1 moves",
+            "floating tag 1",
         ),
-        "the number of its base alone": one(with_server(image="valkey/valkey:9-alpine3.22"), "9-alpine3.22 moves"),
-        "the latest on a base": one(
-            with_server(image="valkey/valkey:latest-alpine3.22"), "latest-alpine3.22 moves", require="line"
+        "only the base image has a minor version": one(
+            with_server(image="valkey/valkey:9-alpine3.22"), "floating tag 9-alpine3.22"
         ),
-        "what each build is called": one(
+        "latest with a base image version": one(
+            with_server(image="valkey/valkey:latest-alpine3.22"), "floating tag latest-alpine3.22", require="line"
+        ),
+        "snapshot and branch tags": one(
             pods(containers=[container(image=f"acme/agent:{tag}") for tag in ("1.2.3-SNAPSHOT", "main-1.2.3")]),
-            "1.2.3-SNAPSHOT moves",
-            "main-1.2.3 moves",
+            "floating tag 1.2.3-SNAPSHOT",
+            "floating tag main-1.2.3",
         ),
     },
     "approved-registries": {
-        "another place": one(
+        "unapproved registry": one(
             with_server(image="elsewhere.example/valkey:9.1.2"),
-            "runs elsewhere.example/valkey, and approved are only valkey, mirror.example",
+            "image elsewhere.example/valkey; approved registries: valkey, mirror.example",
             registries=["valkey", "mirror.example/"],
         ),
-        "a place whose name only begins alike": one(
-            with_server(image="valkeyfake/valkey:9.1.2"), "runs valkeyfake/valkey", registries=["valkey"]
+        "prefix must match a whole segment": one(
+            with_server(image="valkeyfake/valkey:9.1.2"), "image valkeyfake/valkey", registries=["valkey"]
         ),
-        "the same folder of another registry": one(
-            with_server(image="quay.io/valkey/valkey:9.1.2"), "runs quay.io/valkey/valkey", registries=["valkey"]
+        "same path in another registry": one(
+            with_server(image="quay.io/valkey/valkey:9.1.2"), "image quay.io/valkey/valkey", registries=["valkey"]
         ),
-        "no registry where another is approved": one(
-            with_server(image="valkey/valkey:9.1.2"), "runs valkey/valkey", registries=["quay.io"]
+        "Docker Hub not approved": one(
+            with_server(image="valkey/valkey:9.1.2"), "image valkey/valkey", registries=["quay.io"]
         ),
-        "a volume": one(
+        "image volume": one(
             pods(volumes=[{"name": "modules", "image": {"reference": "acme/modules:1.0.0"}}]),
-            "volume modules holds acme/modules",
+            "volume modules uses image acme/modules",
             registries=["valkey"],
         ),
     },
@@ -83,14 +89,14 @@ BAD: Cases = {
 
 GOOD: Cases = {
     "image-pinned": {
-        "a line where that will do": one(with_server(image="valkey/valkey:9.1-latest"), require="line"),
+        "minor version with require line": one(with_server(image="valkey/valkey:9.1-latest"), require="line"),
         "a release": one(with_server(image="valkey/valkey:9.1.2-alpine")),
         "a digest without a tag": one(with_server(image="valkey/valkey@sha256:" + "1" * 64), require="digest"),
         "a registry's port is no tag": one(with_server(image="mirror.example:5000/valkey:9.1.2")),
-        "a release on a base": one(with_server(image="valkey/valkey:9.1.2-alpine3.22")),
-        "with a letter before it": one(with_server(image="acme/exporter:v1.74.0")),
-        "a candidate": one(with_server(image="valkey/valkey:9.1.0-rc2")),
-        "one build, by its day, its commit or its number": one(
+        "release with a base image version": one(with_server(image="valkey/valkey:9.1.2-alpine3.22")),
+        "v prefix": one(with_server(image="acme/exporter:v1.74.0")),
+        "release candidate": one(with_server(image="valkey/valkey:9.1.0-rc2")),
+        "date, commit and revision tags": one(
             pods(
                 containers=[
                     container(image=f"acme/tool:{tag}")
@@ -105,7 +111,7 @@ GOOD: Cases = {
         ),
     },
     "approved-registries": {
-        "any place": one(with_server(image="elsewhere.example/valkey:9.1.2")),
+        "no approved list": one(with_server(image="elsewhere.example/valkey:9.1.2")),
         **{
             f"{of} is in {place}": one(with_server(image=of), registries=[place])
             for of, place in (
@@ -120,7 +126,7 @@ GOOD: Cases = {
                 ("Mirror.example:5000/valkey:9.1.2", "mirror.example:5000"),
             )
         },
-        "a folder of an approved one": one(
+        "nested path in an approved registry": one(
             with_server(image="mirror.example/a/valkey:9.1.2"), registries=["mirror.example"]
         ),
     },

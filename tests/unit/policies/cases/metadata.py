@@ -1,4 +1,4 @@
-"""Cases of the rules about labels."""
+"""Cases for the rule on labels."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ TEAM = {**LABELS, "team": "search"}
 
 BAD: Cases = {
     "required-labels": {
-        "one missing": one(
+        "standard labels missing": one(
             resource("Service", "cache", {"metadata": {"labels": {"app.kubernetes.io/name": "valkey"}}}),
-            "has no label app.kubernetes.io/instance and no label app.kubernetes.io/managed-by",
+            "labels: app.kubernetes.io/instance, app.kubernetes.io/managed-by",
         ),
-        "a team's own": one(statefulset(), "has no label team", labels=["team"]),
+        "custom label": one(statefulset(), "labels: team", labels=["team"]),
     },
 }
 
 GOOD: Cases = {
-    "required-labels": {"a team's own": one(resource("Service", "x", {"metadata": {"labels": TEAM}}), labels=["team"])},
+    "required-labels": {"custom label": one(resource("Service", "x", {"metadata": {"labels": TEAM}}), labels=["team"])},
 }

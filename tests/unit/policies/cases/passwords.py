@@ -1,4 +1,4 @@
-"""Cases of the rules about passwords in plain text."""
+"""Cases for the rule on plaintext passwords."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ def probing(*command: str) -> Resource:
 
 
 def file(name: str, content: str) -> Resource:
-    """A ConfigMap of one file."""
+    """Return a ConfigMap with one file."""
     return resource("ConfigMap", "files", {"data": {name: content}})
 
 
 BAD: Cases = {
     "no-plain-password": {
         "requirepass": one(
-            config_map("requirepass hunter2\n"), "valkey.conf holds a password in plain text (requirepass)"
+            config_map("requirepass hunter2\n"), "valkey.conf contains a password in plain text (requirepass)"
         ),
-        "the server's former word": one(config_map('masterauth "hunter2"\n'), "(masterauth)"),
+        "legacy masterauth": one(config_map('masterauth "hunter2"\n'), "(masterauth)"),
         "a user": one(config_map("user app on >hunter2 ~* +@all\n"), "(user)"),
-        "a Sentinel's": one(config_map("sentinel auth-pass cache hunter2\n"), "(sentinel)"),
+        "sentinel auth-pass": one(config_map("sentinel auth-pass cache hunter2\n"), "(sentinel)"),
         "on the command line": one(
             with_server(command=["valkey-server", "--requirepass", "hunter2"]), "on its command line (--requirepass)"
         ),
@@ -36,26 +36,26 @@ BAD: Cases = {
         "in a script": one(
             with_server(command=["sh", "-c", "exec valkey-server --requirepass hunter2"]), "line (--requirepass)"
         ),
-        "of a probe": one(probing("valkey-cli", "-a", "hunter2", "ping"), "on its command line (-a)"),
-        "of a probe's script": one(probing("sh", "-c", "valkey-cli --pass hunter2 ping"), "command line (--pass)"),
-        "for the client": one(
+        "probe command": one(probing("valkey-cli", "-a", "hunter2", "ping"), "on its command line (-a)"),
+        "probe script": one(probing("sh", "-c", "valkey-cli --pass hunter2 ping"), "command line (--pass)"),
+        "client auth variable": one(
             with_server(env=[{"name": "REDISCLI_AUTH", "value": "hunter2"}]), "in its environment (REDISCLI_AUTH)"
         ),
         "in a URL": one(
             with_server(env=[{"name": "VALKEY_URL", "value": "redis://:hunter2@cache:6379"}]), "(VALKEY_URL)"
         ),
-        "among the image's flags": one(
+        "extra flags variable": one(
             with_server(env=[{"name": "VALKEY_EXTRA_FLAGS", "value": "--requirepass hunter2"}]), "(VALKEY_EXTRA_FLAGS)"
         ),
         "a kubeconfig": Case(
             [STACK],
-            ["holds valkey:kubernetes.kubeconfig in plain text"],
+            ["has valkey:kubernetes.kubeconfig in plain text"],
             config={"valkey:kubernetes": json.dumps({"kubeconfig": "users:\n- user:\n    token: hunter2\n"})},
         ),
-        "a number": Case([STACK], ["holds app:db.password"], config={"app:db": json.dumps({"password": 123456})}),
+        "a number": Case([STACK], ["has app:db.password"], config={"app:db": json.dumps({"password": 123456})}),
         "in the stack config": Case(
             [STACK],
-            ["the stack config holds app:adminPassword in plain text", "holds app:db.users.0.password in plain text"],
+            ["the stack config has app:adminPassword in plain text", "has app:db.users.0.password in plain text"],
             config={
                 "app:adminPassword": "hunter2",
                 "app:db": json.dumps({"users": [{"password": "hunter2", "passwordFile": "/x"}]}),
@@ -65,7 +65,7 @@ BAD: Cases = {
         "a variable of a script": one(probing("sh", "-c", "REDISCLI_AUTH=hunter2 valkey-cli ping"), "(REDISCLI_AUTH)"),
         "without a space": one(probing("valkey-cli", "-ahunter2", "ping"), "on its command line (-a)"),
         "by the command AUTH": one(probing("valkey-cli", "AUTH", "default", "hunter2"), "line (AUTH)"),
-        "told to the server": one(probing("valkey-cli", "config", "set", "requirepass", "hunter2"), "line (config)"),
+        "CONFIG SET": one(probing("valkey-cli", "config", "set", "requirepass", "hunter2"), "line (config)"),
         "in binary data": one(
             resource(
                 "ConfigMap",
@@ -77,41 +77,41 @@ BAD: Cases = {
                     }
                 },
             ),
-            "valkey.conf holds a password in plain text (requirepass)",
+            "valkey.conf contains a password in plain text (requirepass)",
         ),
-        "by other names": one(
+        "abbreviated variable names": one(
             with_server(env=[{"name": f"VALKEY_{name}", "value": "hunter2"} for name in ("AUTH", "PW", "PASSWORD_1")]),
             "(VALKEY_AUTH)",
             "(VALKEY_PW)",
             "(VALKEY_PASSWORD_1)",
         ),
-        "among an instance's settings": Case(
+        "instance config": Case(
             [STACK],
-            ["holds valkey:instances.a.config.primaryauth"],
+            ["has valkey:instances.a.config.primaryauth"],
             config={"valkey:instances": json.dumps({"a": {"config": {"primaryauth": "hunter2"}}})},
         ),
         "an exporter's option": one(with_server(args=["--redis.password=hunter2"]), "command line (--redis.password)"),
-        "the same with one dash": one(with_server(args=["-redis.password", "hunter2"]), "line (-redis.password)"),
+        "option with one dash": one(with_server(args=["-redis.password", "hunter2"]), "line (-redis.password)"),
         "a client in a script": one(
             resource(
                 "ConfigMap", "cache-scripts", {"data": {"backup.sh": "#!/bin/sh\nvalkey-cli -a hunter2 --rdb /x\n"}}
             ),
-            "backup.sh holds a password in plain text (-a)",
+            "backup.sh contains a password in plain text (-a)",
         ),
         "a server in a script": one(
             file("start.sh", "set -e\nexec valkey-server --requirepass hunter2\n"),
             "(--requirepass)",
         ),
-        "a file of an environment": one(
+        "env file": one(
             file("valkey.env", "# mine\nVALKEY_PASSWORD=hunter2\nVALKEY_PORT=6379\n"),
-            "valkey.env holds a password in plain text (VALKEY_PASSWORD)",
+            "valkey.env contains a password in plain text (VALKEY_PASSWORD)",
         ),
-        "the only line of such a file": one(file("valkey.env", "VALKEY_PASSWORD=hunter2"), "(VALKEY_PASSWORD)"),
-        "a key with a dot": one(file("valkey.password", "hunter2"), "valkey.password holds a password"),
-        "a URL in a file": one(file("url.txt", "redis://:hunter2@cache:6379"), "url.txt holds a password"),
+        "single-line env file": one(file("valkey.env", "VALKEY_PASSWORD=hunter2"), "(VALKEY_PASSWORD)"),
+        "a key with a dot": one(file("valkey.password", "hunter2"), "valkey.password contains a password"),
+        "a URL in a file": one(file("url.txt", "redis://:hunter2@cache:6379"), "url.txt contains a password"),
         "YAML": one(
             file("app.yaml", "valkey:\n  host: cache\n  password: hunter2 # ours\n"),
-            "app.yaml holds a password in plain text (valkey.password)",
+            "app.yaml contains a password in plain text (valkey.password)",
         ),
         "JSON": one(
             resource(
@@ -119,13 +119,13 @@ BAD: Cases = {
             ),
             "(password)",
         ),
-        "a user made by a command": one(
+        "ACL SETUSER": one(
             probing("valkey-cli", "ACL", "SETUSER", "app", "on", ">hunter2", "~*"), "command line (ACL SETUSER)"
         ),
-        "several settings told to the server": one(
+        "CONFIG SET with several settings": one(
             probing("valkey-cli", "CONFIG", "SET", "maxmemory", "1", "requirepass", "hunter2"), "line (CONFIG)"
         ),
-        "by more names": one(
+        "other secret variable names": one(
             with_server(
                 env=[
                     {"name": name, "value": "hunter2"}
@@ -137,14 +137,14 @@ BAD: Cases = {
             "(AWS_SECRET_ACCESS_KEY)",
             "(CLIENT_SECRET)",
         ),
-        "that begins like a variable": one(
+        "literal that starts with a dollar sign": one(
             with_server(
                 command=["valkey-server", "--requirepass", "$hunter2"], env=[{"name": "P_PW", "value": "$hunter2"}]
             ),
             "(--requirepass)",
             "(P_PW)",
         ),
-        "in scripts, however they write it": one(
+        "shell script variants": one(
             resource(
                 "ConfigMap",
                 "files",
@@ -162,16 +162,16 @@ BAD: Cases = {
                     }
                 },
             ),
-            "0.sh holds a password in plain text (-a)",
-            "1.sh holds a password in plain text (requirepass)",
-            "2.sh holds a password in plain text (requirepass)",
-            "3.sh holds a password in plain text (VALKEY_PASSWORD)",
+            "0.sh contains a password in plain text (-a)",
+            "1.sh contains a password in plain text (requirepass)",
+            "2.sh contains a password in plain text (requirepass)",
+            "3.sh contains a password in plain text (VALKEY_PASSWORD)",
         ),
-        "data in one line": one(file("app.json", '{"host": "x", "password": "hunter2"}'), "(password)"),
+        "single-line JSON": one(file("app.json", '{"host": "x", "password": "hunter2"}'), "(password)"),
         "a variable in a file": one(
             file("pod.yaml", "env:\n- name: VALKEY_PASSWORD\n  value: hunter2\n"), "(env.0.VALKEY_PASSWORD)"
         ),
-        "that sound like a name": Case(
+        "passwords that resemble identifiers": Case(
             [
                 STACK,
                 with_server(
@@ -181,7 +181,7 @@ BAD: Cases = {
                     ]
                 ),
             ],
-            ["holds app:dbPassword", "(VALKEY_PASSWORD)", "(REDISCLI_AUTH)"],
+            ["has app:dbPassword", "(VALKEY_PASSWORD)", "(REDISCLI_AUTH)"],
             config={"app:dbPassword": "admin-password"},
         ),
         "several in a list": one(
@@ -190,20 +190,18 @@ BAD: Cases = {
                 "files",
                 {"data": {"a.yaml": "passwords: [hunter2]\n", "b.json": '{"password": ["hunter2"]}'}},
             ),
-            "a.yaml holds a password in plain text (passwords.0)",
-            "b.json holds a password in plain text (password.0)",
+            "a.yaml contains a password in plain text (passwords.0)",
+            "b.json contains a password in plain text (password.0)",
         ),
-        "beside what stands in itself": one(
-            file("a.yaml", "root: &a\n  self: *a\n  password: hunter2\n"), "(root.password)"
-        ),
-        "a chart's": one(
+        "recursive YAML alias": one(file("a.yaml", "root: &a\n  self: *a\n  password: hunter2\n"), "(root.password)"),
+        "Helm values": one(
             Resource(
                 "urn:pulumi:prod::team::kubernetes:helm.sh/v3:Release::cache",
                 "kubernetes:helm.sh/v3:Release",
                 "cache",
                 {"chart": "valkey", "namespace": "data", "values": {"auth": {"password": "hunter2"}}},
             ),
-            "its chart's values hold auth.password in plain text",
+            "Helm values have auth.password in plain text",
         ),
     },
 }
@@ -219,21 +217,21 @@ GOOD: Cases = {
                 livenessProbe={"exec": {"command": ["sh", "-c", 'valkey-cli -a "$P" ping; ls -a x']}},
             )
         ),
-        "a template's": one(config_map("requirepass ${PASSWORD}\nuser app on >${PASSWORD}\n")),
-        "words that end alike": Case([STACK], config={"app:bypass": "x", "app:compass": "north"}),
+        "template variable": one(config_map("requirepass ${PASSWORD}\nuser app on >${PASSWORD}\n")),
+        "unrelated words that end in pass": Case([STACK], config={"app:bypass": "x", "app:compass": "north"}),
         "a kubeconfig's path": Case([STACK], config={"valkey:kubernetes": json.dumps({"kubeconfig": "~/.kube/x"})}),
         "the name of a Secret": Case(
             [STACK], config={"app:x": json.dumps({"passwordSecret": {"name": "s"}, "secretName": "s"})}
         ),
-        "which Secret it is": one(with_server(env=[{"name": "PASSWORD_SECRET", "value": "cache-auth"}])),
+        "variable that names a Secret": one(with_server(env=[{"name": "PASSWORD_SECRET", "value": "cache-auth"}])),
         "an empty one": Case([STACK], config={"app:password": ""}),
-        "what a script reads": one(
+        "script reads a file": one(
             probing(
                 "sh", "-c", 'PASSWORD=$(cat /x) valkey-cli auth "$P" 2>/dev/null; valkey-cli -u "redis://:$P@h" ping'
             )
         ),
-        "what a command tells": one(probing("sh", "-c", 'valkey-cli -a "$(cat /x)" ping; TOKEN=/x/$Y valkey-cli ping')),
-        "a switch": one(with_server(env=[{"name": "VALKEY_AUTH", "value": "true"}])),
+        "command substitution": one(probing("sh", "-c", 'valkey-cli -a "$(cat /x)" ping; TOKEN=/x/$Y valkey-cli ping')),
+        "boolean value": one(with_server(env=[{"name": "VALKEY_AUTH", "value": "true"}])),
         "names of Secrets": Case(
             [
                 STACK,
@@ -251,7 +249,7 @@ GOOD: Cases = {
                 )
             },
         ),
-        "a shell's folder": one(with_server(env=[{"name": name, "value": "/data"} for name in ("PWD", "OLDPWD")])),
+        "PWD and OLDPWD": one(with_server(env=[{"name": name, "value": "/data"} for name in ("PWD", "OLDPWD")])),
         "comments, programs and templates": one(
             resource(
                 "ConfigMap",
@@ -266,7 +264,7 @@ GOOD: Cases = {
                 },
             )
         ),
-        "what a template or a webhook puts in": one(
+        "template placeholders": one(
             resource(
                 "ConfigMap",
                 "files",
@@ -278,7 +276,7 @@ GOOD: Cases = {
                 },
             )
         ),
-        "where it is to be had": one(
+        "file and Vault references": one(
             with_server(
                 env=[
                     {"name": "GOOGLE_APPLICATION_CREDENTIALS", "value": "/etc/gcp/key.json"},
@@ -286,16 +284,16 @@ GOOD: Cases = {
                 ]
             )
         ),
-        "the word by which a handover is asked for once": Case(
+        "handover token": Case(
             [STACK], config={"valkey:instances": json.dumps({"a": {"handover": {"to": "any", "token": "2026-12-20"}}})}
         ),
         "the key of a Secret": Case(
             [STACK], config={"app:x": json.dumps({"auth": {"existingSecret": "x", "secretKey": "valkey-password"}})}
         ),
-        "a shell's signs behind a variable": one(
+        "shell syntax after a variable": one(
             probing("sh", "-c", 'r=$(valkey-cli ping -a "$P"); valkey-cli ACL SETUSER a on "#$HASH" >/dev/null')
         ),
-        "what only sounds like one": Case(
+        "non-secret values under secret-like keys": Case(
             [STACK],
             config={
                 "shop:csrfToken": "X-CSRF-Token",
@@ -304,7 +302,7 @@ GOOD: Cases = {
                 "shop:keys": json.dumps({"existingSecretKeys": {"password": "password"}}),
             },
         ),
-        "what scripts say of one": one(
+        "script that only mentions passwords": one(
             file(
                 "start.sh",
                 'log "requirepass missing"\nvalkey-cli -a "${P:?not set}" ping\nvalkey-cli --askpass ping\n'
@@ -321,7 +319,7 @@ GOOD: Cases = {
                 ]
             )
         ),
-        "a chart's that isn't known yet": one(
+        "unknown Helm value": one(
             Resource(
                 "urn:pulumi:prod::team::kubernetes:helm.sh/v3:Release::cache",
                 "kubernetes:helm.sh/v3:Release",
@@ -329,6 +327,6 @@ GOOD: Cases = {
                 {"chart": "valkey", "namespace": "data", "values": {"auth": {"password": UNKNOWN}}},
             )
         ),
-        "what a script replaces": one(config_map("requirepass %PASSWORD%\nmasterauth replace-default-auth\n")),
+        "substitution placeholders": one(config_map("requirepass %PASSWORD%\nmasterauth replace-default-auth\n")),
     },
 }

@@ -1,4 +1,4 @@
-"""Cases of the rules about the Pod Security Standard."""
+"""Cases for the rule on the Pod Security Standard."""
 
 from __future__ import annotations
 
@@ -7,12 +7,15 @@ from tests.unit.policies.objects import container, pod_spec, pods, security, sid
 
 BAD: Cases = {
     "pod-security": {
-        "the node's network": one(pods(hostNetwork=True), "share the node's namespace (hostNetwork)"),
-        "a folder of the node": one(
-            pods(volumes=[{"name": "data", "hostPath": {"path": "/data"}}]), "volume of the kind hostPath (data)"
+        "host network": one(pods(hostNetwork=True), "host namespace (hostNetwork)"),
+        "hostPath volume": one(
+            pods(volumes=[{"name": "data", "hostPath": {"path": "/data"}}]),
+            "volume data has the disallowed type hostPath",
         ),
         "privileged": one(with_server(securityContext={**security(), "privileged": True}), "server is privileged"),
-        "escalation": one(with_server(securityContext=without("allowPrivilegeEscalation")), "may gain privileges"),
+        "escalation": one(
+            with_server(securityContext=without("allowPrivilegeEscalation")), "allowPrivilegeEscalation is not false"
+        ),
         "capabilities kept": one(with_server(securityContext=without("capabilities")), "capabilities.drop lacks ALL"),
         "capabilities added": one(
             with_server(securityContext={**security(), "capabilities": {"drop": ["ALL"], "add": ["SYS_ADMIN"]}}),
@@ -24,14 +27,17 @@ BAD: Cases = {
             ),
             "runs as root (runAsUser is 0)",
         ),
-        "perhaps root": one(
+        "runAsNonRoot missing": one(
             pods(securityContext={"seccompProfile": {"type": "RuntimeDefault"}}), "may run as root (runAsNonRoot"
         ),
         "no seccomp": one(pods(securityContext={"runAsNonRoot": True}), "no seccomp profile"),
-        "a writable root": one(with_server(securityContext=without("readOnlyRootFilesystem")), "may write to its root"),
-        "a port of the node": one(with_server(ports=[{"containerPort": 6379.0, "hostPort": 6379.0}]), "(hostPort)"),
-        "a process of the node": one(
-            with_server(securityContext={**security(), "windowsOptions": {"hostProcess": True}}), "process of its node"
+        "a writable root": one(
+            with_server(securityContext=without("readOnlyRootFilesystem")), "readOnlyRootFilesystem is not true"
+        ),
+        "host port": one(with_server(ports=[{"containerPort": 6379.0, "hostPort": 6379.0}]), "(hostPort)"),
+        "host process": one(
+            with_server(securityContext={**security(), "windowsOptions": {"hostProcess": True}}),
+            "(windowsOptions.hostProcess)",
         ),
         "an unsafe sysctl": one(
             pods(
@@ -40,28 +46,28 @@ BAD: Cases = {
                     "sysctls": [{"name": "kernel.msgmax"}, {"name": "net.ipv4.tcp_syncookies"}],
                 }
             ),
-            "sysctl that isn't safe (kernel.msgmax)",
+            "unsafe sysctl (kernel.msgmax)",
         ),
         "no AppArmor": one(
-            with_server(securityContext={**security(), "appArmorProfile": {"type": "Unconfined"}}), "AppArmor off"
+            with_server(securityContext={**security(), "appArmorProfile": {"type": "Unconfined"}}), "disables AppArmor"
         ),
         "another SELinux type": one(
             with_server(securityContext={**security(), "seLinuxOptions": {"type": "spc_t"}}), "SELinux context"
         ),
-        "all of /proc": one(with_server(securityContext={**security(), "procMount": "Unmasked"}), "(procMount)"),
+        "unmasked /proc": one(with_server(securityContext={**security(), "procMount": "Unmasked"}), "(procMount)"),
         "a native sidecar": one(
             sidecar(securityContext={**security(), "privileged": True}), "container agent is privileged"
         ),
         "a probe of another host": one(
             with_server(livenessProbe={"tcpSocket": {"host": "169.254.169.254", "port": 80.0}}),
-            "calls another host (livenessProbe.tcpSocket.host)",
+            "(livenessProbe.tcpSocket.host)",
         ),
     },
 }
 
 GOOD: Cases = {
     "pod-security": {
-        "the container's own word": one(
+        "container-level securityContext": one(
             statefulset(
                 spec=pod_spec(
                     container(
@@ -76,7 +82,7 @@ GOOD: Cases = {
                 )
             )
         ),
-        "a writable root where nobody minds": one(
+        "writable root with readOnlyRoot false": one(
             with_server(securityContext=without("readOnlyRootFilesystem")), readOnlyRoot=False
         ),
     },

@@ -1,4 +1,4 @@
-"""Cases of the rules about copies and votes."""
+"""Cases for the rules on replicas, Sentinels, placement and disruption budgets."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.unit.policies.objects import (
     sentinels,
     shard,
     statefulset,
-    vague,
+    with_unknown,
 )
 
 
@@ -34,7 +34,7 @@ def zones(labels: Mapping[str, str], **changes: Any) -> dict[str, Any]:
 
 WATCHER = container("watcher", command=["valkey-sentinel", "/etc/sentinel.conf"])
 LABELS_OF_PODS = ("spec", "template", "metadata", "labels")
-SERVERS, WATCHERS = ({**LABELS, "component": what} for what in ("server", "sentinel"))
+SERVERS, SENTINELS = ({**LABELS, "component": what} for what in ("server", "sentinel"))
 
 
 def template(labels: Mapping[str, str], *containers: dict[str, Any]) -> dict[str, Any]:
@@ -42,7 +42,7 @@ def template(labels: Mapping[str, str], *containers: dict[str, Any]) -> dict[str
 
 
 def part(component: str, replicas: float) -> Resource:
-    """The primary or the replicas, where each is a StatefulSet."""
+    """Return the primary or replica StatefulSet of a chart that separates them."""
     labels = {**LABELS, "app.kubernetes.io/component": component}
     return statefulset(f"cache-{component}", replicas=replicas, template=template(labels, container()))
 
@@ -53,16 +53,16 @@ def budget_of_shard(number: str) -> Resource:
 
 
 def in_zones(*zones: str) -> dict[str, Any]:
-    """An affinity to nodes of these zones."""
+    """Return a node affinity for the given zones."""
     terms = [{"matchExpressions": [{"key": "topology.kubernetes.io/zone", "operator": "In", "values": [*zones]}]}]
     return {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}}
 
 
 BAD: Cases = {
     "replicas-declared": {
-        "none": one(statefulset(replicas=1.0), "has no replica beside the primary, and at least 1"),
+        "none": one(statefulset(replicas=1.0), "has no replica; the minimum is 1"),
         "Kubernetes' default": one(statefulset(replicas=None), "has no replica"),
-        "too few": one(statefulset(replicas=2.0), "has 1 replica beside", minReplicas=2),
+        "too few": one(statefulset(replicas=2.0), "has 1 replica; the minimum is 2", minReplicas=2),
         "of a ReplicaSet": one(
             resource("ReplicaSet", "cache", {"spec": {"replicas": 1.0, "template": {"spec": pod_spec()}}}),
             "has no replica",
@@ -77,47 +77,45 @@ BAD: Cases = {
             ),
             "has no replica",
         ),
-        "a primary whose replicas are paused": Case(
-            [part("primary", 1.0), part("replica", 0.0)], ["has no replica beside the primary"]
-        ),
-        "a primary alone": one(part("primary", 1.0), "has no replica beside the primary"),
-        "a part alone": one(part("replica", 1.0), "has no replica beside the primary"),
-        "a cluster of primaries alone": Case(
+        "replica workload scaled to zero": Case([part("primary", 1.0), part("replica", 0.0)], ["has no replica"]),
+        "a primary alone": one(part("primary", 1.0), "has no replica"),
+        "only a replica workload": one(part("replica", 1.0), "has no replica"),
+        "cluster without replicas": Case(
             [statefulset(), config_map("cluster-enabled yes\n")],
-            ["has 3 Pods for 3 primaries, and with 1 replica"],
+            ["cluster of 3 Pods; 3 primaries with minReplicas 1 need 6"],
         ),
     },
     "sentinel-quorum": {
-        "two": Case(sentinels(2.0), ["there are 2 Sentinels"]),
-        "an even number": Case(sentinels(4.0, "sentinel monitor cache h 6379 3"), ["there are 4 Sentinels"]),
-        "quorum of a minority": Case(sentinels(5.0), ["the quorum is 2, and a majority of 5 is 3"]),
+        "two": Case(sentinels(2.0), ["Sentinel count is 2"]),
+        "an even number": Case(sentinels(4.0, "sentinel monitor cache h 6379 3"), ["Sentinel count is 4"]),
+        "quorum of a minority": Case(sentinels(5.0), ["the quorum is 2; it must be between 3 and 5"]),
         "quorum before other lines": Case(
             sentinels(3.0, "sentinel monitor c h 6379 1\nsentinel down-after-milliseconds c 5000"),
             ["the quorum is 1"],
         ),
-        "quorum that is never met": Case(sentinels(3.0, "sentinel monitor c h 6379 4"), ["the quorum is 4"]),
-        "beside the servers": Case(
+        "quorum above the count": Case(sentinels(3.0, "sentinel monitor c h 6379 4"), ["the quorum is 4"]),
+        "sidecars of the servers": Case(
             [
                 statefulset(
                     replicas=2.0,
                     spec=pod_spec(container(), container("watcher", command=["valkey-sentinel", "/etc/sentinel.conf"])),
                 )
             ],
-            ["there are 2 Sentinels"],
+            ["Sentinel count is 2"],
         ),
     },
     "anti-affinity": {
-        "none": one(pods(affinity=None), "nothing keeps its Pods on nodes of their own"),
+        "none": one(pods(affinity=None), "no scheduling constraint spreads its Pods across nodes"),
         "by another key": one(
             pods(
                 affinity={"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "x"}]}}
             ),
-            "nothing keeps",
+            "across nodes",
         ),
-        "for other Pods": one(pods(affinity=required(labelSelector={"matchLabels": {"app": "x"}})), "nothing keeps"),
-        "for no Pods": one(pods(affinity=required()), "nothing keeps"),
+        "for other Pods": one(pods(affinity=required(labelSelector={"matchLabels": {"app": "x"}})), "across nodes"),
+        "for no Pods": one(pods(affinity=required()), "across nodes"),
         "for Pods of another namespace": one(
-            pods(affinity=required(labelSelector={}, namespaces=["other"])), "nothing keeps"
+            pods(affinity=required(labelSelector={}, namespaces=["other"])), "across nodes"
         ),
         "only preferred where it is required": one(
             pods(
@@ -129,105 +127,105 @@ BAD: Cases = {
                     }
                 }
             ),
-            "nothing strictly keeps",
+            "no hard scheduling constraint",
             strength="required",
         ),
     },
     "zone-spread": {
-        "none": one(pods(topologySpreadConstraints=[]), "nothing spreads its Pods over zones"),
-        "of other Pods": one(pods(topologySpreadConstraints=[zones({"app": "x"})]), "nothing spreads its Pods"),
-        "an affinity to several": one(
-            pods(topologySpreadConstraints=[], affinity=in_zones("a", "b")), "nothing spreads"
+        "none": one(pods(topologySpreadConstraints=[]), "no scheduling constraint spreads its Pods across zones"),
+        "of other Pods": one(pods(topologySpreadConstraints=[zones({"app": "x"})]), "across zones"),
+        "node affinity to several zones": one(
+            pods(topologySpreadConstraints=[], affinity=in_zones("a", "b")), "across zones"
         ),
-        "that all Pods of a zone meet": one(
-            pods(topologySpreadConstraints=[zones(LABELS, maxSkew=3.0)]), "nothing spreads its Pods"
+        "maxSkew allows a single zone": one(
+            pods(topologySpreadConstraints=[zones(LABELS, maxSkew=3.0)]), "across zones"
         ),
-        "that counts each Pod alone": one(
+        "per-Pod matchLabelKeys": one(
             pods(topologySpreadConstraints=[zones(LABELS, matchLabelKeys=["apps.kubernetes.io/pod-index"])]),
-            "nothing spreads its Pods",
+            "across zones",
         ),
-        "only tried where it is required": one(
+        "ScheduleAnyway with strength required": one(
             pods(
                 topologySpreadConstraints=[
                     {"topologyKey": "topology.kubernetes.io/zone", "whenUnsatisfiable": "ScheduleAnyway"}
                 ]
             ),
-            "nothing strictly spreads",
+            "no hard scheduling constraint",
             strength="required",
         ),
     },
     "disruption-budget": {
-        "none": Case([statefulset()], ["no PodDisruptionBudget takes its Pods"]),
-        "of others": Case(
-            [statefulset(), budget(selector={"matchLabels": {"app": "other"}})], ["no PodDisruptionBudget takes"]
+        "none": Case([statefulset()], ["no PodDisruptionBudget selects its Pods"]),
+        "selects other Pods": Case(
+            [statefulset(), budget(selector={"matchLabels": {"app": "other"}})], ["no PodDisruptionBudget selects"]
         ),
         "by an expression": Case(
             [statefulset(), budget(selector={"matchExpressions": [{"key": "app", "operator": "Exists"}]})],
-            ["no PodDisruptionBudget takes"],
+            ["no PodDisruptionBudget selects"],
         ),
-        "too many at once": Case([statefulset(), budget(maxUnavailable=2.0)], ["lets 2 of 3 Pods go at once"]),
-        "all at once": Case([statefulset(), budget(maxUnavailable="100%")], ["lets 3 of 3 Pods go"]),
-        "half of them": Case([statefulset(), budget(maxUnavailable="50%")], ["lets 2 of 3 Pods go"]),
-        "nothing must stay": Case(
-            [statefulset(), budget(maxUnavailable=None, minAvailable="0%")], ["lets 3 of 3 Pods go"]
+        "maxUnavailable 2": Case([statefulset(), budget(maxUnavailable=2.0)], ["allows 2 of 3 Pods to be unavailable"]),
+        "maxUnavailable 100%": Case([statefulset(), budget(maxUnavailable="100%")], ["allows 3 of 3 Pods"]),
+        "maxUnavailable 50%": Case([statefulset(), budget(maxUnavailable="50%")], ["allows 2 of 3 Pods"]),
+        "minAvailable 0%": Case(
+            [statefulset(), budget(maxUnavailable=None, minAvailable="0%")], ["allows 3 of 3 Pods"]
         ),
-        "too few must stay": Case(
-            [statefulset(), budget(maxUnavailable=None, minAvailable=1.0)], ["lets 2 of 3 Pods go"]
-        ),
-        "it says nothing": Case([statefulset(), budget(maxUnavailable=None)], ["lets 3 of 3 Pods go"]),
-        "without a selector": Case([statefulset(), budget(selector=None)], ["no PodDisruptionBudget takes"]),
+        "minAvailable 1": Case([statefulset(), budget(maxUnavailable=None, minAvailable=1.0)], ["allows 2 of 3 Pods"]),
+        "no bound": Case([statefulset(), budget(maxUnavailable=None)], ["allows 3 of 3 Pods"]),
+        "without a selector": Case([statefulset(), budget(selector=None)], ["no PodDisruptionBudget selects"]),
         "of one shard of two": Case(
             [shard("0"), shard("1"), budget(selector={"matchLabels": {"shard": "0"}})], ["no PodDisruptionBudget"]
         ),
         "one for each shard": Case(
             [shard("0"), shard("1"), *(budget_of_shard(number) for number in "01")],
-            ["lets, together with cache-s1, 2 of 6 Pods go at once"],
+            ["allows 2 of 6 Pods to be unavailable together with cache-s1"],
         ),
-        "none for a primary and a replica apart": Case(
-            [part("primary", 1.0), part("replica", 1.0)], ["no PodDisruptionBudget takes"]
+        "separate primary and replica workloads": Case(
+            [part("primary", 1.0), part("replica", 1.0)], ["no PodDisruptionBudget selects"]
         ),
     },
 }
 
 GOOD: Cases = {
     "replicas-declared": {
-        "none asked for": one(statefulset(replicas=1.0), minReplicas=0),
-        "a Sentinel has none": Case(sentinels(1.0)),
+        "minReplicas 0": one(statefulset(replicas=1.0), minReplicas=0),
+        "Sentinels need no replicas": Case(sentinels(1.0)),
         "paused": one(statefulset(replicas=0.0)),
-        "as a workload of their own": Case([part("primary", 1.0), part("replica", 2.0)]),
+        "separate replica workload": Case([part("primary", 1.0), part("replica", 2.0)]),
         "a cluster in one workload": Case([statefulset(replicas=6.0), config_map("cluster-enabled yes\n")]),
-        "told apart by another label": Case(
+        "leader and follower role labels": Case(
             [
                 statefulset(f"cache-{role}", replicas=count, template=template({**LABELS, "role": role}, container()))
                 for role, count in (("leader", 1.0), ("follower", 2.0))
             ]
         ),
-        "as many as an autoscaler says": Case(
+        "autoscaled": Case(
             [
                 statefulset(replicas=None),
                 resource("HorizontalPodAutoscaler", "cache", {"spec": {"scaleTargetRef": {"name": "cache"}}}),
             ]
         ),
-        "parts with a label that isn't known": Case(
+        "separate workloads with an unknown label": Case(
             [
-                vague(part("primary", 1.0), ("spec", "template", "metadata", "labels", "app.kubernetes.io/managed-by")),
+                with_unknown(
+                    part("primary", 1.0), ("spec", "template", "metadata", "labels", "app.kubernetes.io/managed-by")
+                ),
                 part("replica", 2.0),
             ]
         ),
     },
     "sentinel-quorum": {
         "three": Case(sentinels(3.0)),
-        "none, while all is paused": Case(sentinels(0.0)),
+        "scaled to zero": Case(sentinels(0.0)),
         "five": Case(sentinels(5.0, "sentinel monitor cache h 6379 3")),
-        "servers are none": Case([statefulset(replicas=2.0)]),
-        "one on each node": one(
+        "data servers are not counted": Case([statefulset(replicas=2.0)]),
+        "Sentinel DaemonSet": one(
             resource(
                 "DaemonSet",
                 "sentinel",
                 {"spec": {"template": {"spec": pod_spec(container(command=["valkey-sentinel", "/etc/s.conf"]))}}},
             )
         ),
-        "one alone, to have a majority with those beside servers": Case(
+        "sidecars plus a tiebreaker": Case(
             [
                 statefulset(
                     replicas=2.0, spec=pod_spec(container(), container("s", command=["valkey-sentinel", "/s.conf"]))
@@ -247,7 +245,7 @@ GOOD: Cases = {
             ),
             strength="required",
         ),
-        "by zone, which are nodes of their own": one(
+        "anti-affinity by zone": one(
             pods(affinity=required(topologyKey="topology.kubernetes.io/zone", labelSelector={"matchLabels": LABELS})),
             strength="required",
         ),
@@ -255,10 +253,10 @@ GOOD: Cases = {
     "zone-spread": {
         "a single Pod": one(statefulset(replicas=1.0, spec=pod_spec(topologySpreadConstraints=[]))),
         "paused": one(statefulset(replicas=0.0, spec=pod_spec(topologySpreadConstraints=[]))),
-        "one of several, each in its zone": one(
+        "pinned by nodeSelector": one(
             pods(topologySpreadConstraints=[], nodeSelector={"topology.kubernetes.io/zone": "a"})
         ),
-        "the same by affinity": one(pods(topologySpreadConstraints=[], affinity=in_zones("a"))),
+        "pinned by node affinity": one(pods(topologySpreadConstraints=[], affinity=in_zones("a"))),
     },
     "disruption-budget": {
         "by an expression": Case(
@@ -275,18 +273,20 @@ GOOD: Cases = {
                 ),
             ]
         ),
-        "by what must stay": Case([statefulset(), budget(maxUnavailable=None, minAvailable=2.0)]),
+        "minAvailable 2": Case([statefulset(), budget(maxUnavailable=None, minAvailable=2.0)]),
         "one for servers and one for Sentinels": Case(
             [
                 statefulset(selector={"matchLabels": SERVERS}, template=template(SERVERS, container())),
-                statefulset("sentinel", template=template(WATCHERS, container(command=["valkey-sentinel", "/s.conf"]))),
+                statefulset(
+                    "sentinel", template=template(SENTINELS, container(command=["valkey-sentinel", "/s.conf"]))
+                ),
                 *(
-                    replace(budget(selector={"matchLabels": who}), urn=f"urn:{n}")
-                    for n, who in enumerate((SERVERS, WATCHERS))
+                    replace(budget(selector={"matchLabels": labels}), urn=f"urn:{n}")
+                    for n, labels in enumerate((SERVERS, SENTINELS))
                 ),
             ]
         ),
-        "of two programs that are installed as one": Case(
+        "two applications with one instance label": Case(
             [
                 one
                 for name in ("cache", "queue")

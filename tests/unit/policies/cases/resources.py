@@ -1,4 +1,4 @@
-"""Cases of the rules about memory, processors, time to stop."""
+"""Cases for the rules on resources, maxmemory and the grace period."""
 
 from __future__ import annotations
 
@@ -22,20 +22,23 @@ BAD: Cases = {
     "resources-declared": {
         "nothing": one(
             with_server(resources={}),
-            "container server has no request for cpu and no request for memory and no limit of memory",
+            "container server does not set resources.requests.cpu, resources.requests.memory, resources.limits.memory",
         ),
-        "no limit": one(with_server(resources={"requests": MEMORY["requests"]}), "has no limit of memory"),
-        "a native sidecar": one(sidecar(resources={}), "container agent has no request for cpu"),
-        "a limit of zero, which is none": one(
-            with_server(resources={"requests": MEMORY["requests"], "limits": {"memory": "0"}}), "has no limit of memory"
+        "no limit": one(
+            with_server(resources={"requests": MEMORY["requests"]}), "does not set resources.limits.memory"
         ),
-        "a limit of CPU where it is asked for": one(statefulset(), "has no limit of cpu", required=["limits.cpu"]),
+        "a native sidecar": one(sidecar(resources={}), "container agent does not set resources.requests.cpu"),
+        "zero limit": one(
+            with_server(resources={"requests": MEMORY["requests"], "limits": {"memory": "0"}}),
+            "does not set resources.limits.memory",
+        ),
+        "CPU limit required": one(statefulset(), "does not set resources.limits.cpu", required=["limits.cpu"]),
     },
     "maxmemory-below-limit": {
         "at the limit": Case([statefulset(), config_map("maxmemory 1gb\n")], ["maxmemory is 1073741824 bytes"]),
-        "above the share": Case([statefulset(), config_map("maxmemory 900mb\n")], ["80 % of"], {"maxPercent": 80}),
-        "none": Case([statefulset(), config_map("port 6379\n")], ["no maxmemory, and a memory limit"]),
-        "beside a sidecar's ConfigMap that isn't the program's": Case(
+        "above maxPercent": Case([statefulset(), config_map("maxmemory 900mb\n")], ["80% of"], {"maxPercent": 80}),
+        "none": Case([statefulset(), config_map("port 6379\n")], ["memory limit but no maxmemory"]),
+        "with an external ConfigMap for a sidecar": Case(
             [
                 statefulset(
                     spec=pod_spec(
@@ -51,8 +54,10 @@ BAD: Cases = {
             ["maxmemory is 2147483648 bytes"],
         ),
         "zero": Case([statefulset(), config_map("maxmemory 0\n")], ["no maxmemory"]),
-        "no amount": Case([statefulset(), config_map("maxmemory 90%\n")], ["maxmemory is 90%, which no server takes"]),
-        "of a later shard": Case(
+        "invalid size": Case(
+            [statefulset(), config_map("maxmemory 90%\n")], ["maxmemory is 90%, which is not a valid"]
+        ),
+        "in the second shard": Case(
             [shard("0"), shard("1", args=["--maxmemory", "2gb"]), config_map()], ["maxmemory is 2147483648 bytes"]
         ),
         "in a script": Case(
@@ -74,10 +79,10 @@ BAD: Cases = {
             [pods(containers=[container(resources={})], resources=MEMORY), config_map("maxmemory 2gb\n")],
             ["maxmemory is 2147483648 bytes"],
         ),
-        "on the command line beside a ConfigMap from elsewhere": Case(
+        "on the command line with an external ConfigMap": Case(
             [with_server(args=["--maxmemory", "2gb"])], ["maxmemory is 2147483648 bytes"]
         ),
-        "among the image's flags": Case(
+        "in the extra flags variable": Case(
             [with_server(env=[{"name": "VALKEY_EXTRA_FLAGS", "value": "--maxmemory 2gb"}]), config_map()],
             ["maxmemory is 2147483648 bytes"],
         ),
@@ -92,7 +97,7 @@ BAD: Cases = {
             ],
             ["maxmemory is 2147483648 bytes"],
         ),
-        "in a file that this one includes": Case(
+        "in an included file": Case(
             [
                 statefulset(),
                 resource(
@@ -116,7 +121,7 @@ BAD: Cases = {
             [pods(containers=[container(), container("other", args=["--maxmemory", "2gb"])]), config_map()],
             ["maxmemory is 2147483648 bytes"],
         ),
-        "in the one file that is mounted": Case(
+        "in a subPath mount": Case(
             [
                 with_server(
                     command=["valkey-server", "/etc/valkey.conf"],
@@ -132,14 +137,15 @@ BAD: Cases = {
         ),
     },
     "grace-period": {
-        "too short": one(pods(terminationGracePeriodSeconds=10.0), "have 10 s to stop, and a server that writes"),
-        "Kubernetes' default with a volume": one(pods(terminationGracePeriodSeconds=None), "have 30 s"),
+        "too short": one(pods(terminationGracePeriodSeconds=10.0), "is 10; the minimum is 60"),
+        "Kubernetes' default with a volume": one(pods(terminationGracePeriodSeconds=None), "is 30; the minimum is 60"),
         "in memory": one(
             statefulset(spec=pod_spec(terminationGracePeriodSeconds=5.0), volumeClaimTemplates=[]),
-            "have 5 s to stop, and a server needs 30",
+            "is 5; the minimum is 30",
         ),
         "after a failed probe": one(
-            with_server(livenessProbe={"terminationGracePeriodSeconds": 5.0}), "has 5 s to stop after a failed liveness"
+            with_server(livenessProbe={"terminationGracePeriodSeconds": 5.0}),
+            "livenessProbe.terminationGracePeriodSeconds is 5",
         ),
     },
 }
@@ -147,15 +153,13 @@ BAD: Cases = {
 GOOD: Cases = {
     "resources-declared": {
         "with a sidecar": one(sidecar()),
-        "limits alone, which are the requests, too": one(
-            with_server(resources={"limits": {"cpu": "1", "memory": "1Gi"}})
-        ),
-        "of the whole Pod": one(statefulset(spec=pod_spec(container(resources={}), resources=MEMORY))),
+        "requests default to limits": one(with_server(resources={"limits": {"cpu": "1", "memory": "1Gi"}})),
+        "Pod-level resources": one(statefulset(spec=pod_spec(container(resources={}), resources=MEMORY))),
     },
     "maxmemory-below-limit": {
         "below": Case([statefulset(), config_map("maxmemory 900mb\n")]),
-        "no limit to be below": Case([with_server(resources={}), config_map("maxmemory 0\n")]),
-        "a ConfigMap of somebody else's program": Case([statefulset()]),
+        "no memory limit": Case([with_server(resources={}), config_map("maxmemory 0\n")]),
+        "external ConfigMap": Case([statefulset()]),
         "a file that includes another": Case([statefulset(), config_map("include /etc/own.conf\n")]),
         "by a variable": Case([with_server(args=["--maxmemory", "$(MAXMEMORY)"]), config_map()]),
         "in binary data": Case(
@@ -164,10 +168,10 @@ GOOD: Cases = {
                 resource("ConfigMap", "cache-config", {"binaryData": {"a": b64encode(b"maxmemory 9mb").decode()}}),
             ]
         ),
-        "a file from elsewhere": Case(
+        "config file outside the ConfigMap": Case(
             [with_server(command=["valkey-server", "/data/conf/own.conf"]), config_map("port 6379\n")]
         ),
-        "a script that puts it together": Case(
+        "started by a script file": Case(
             [with_server(command=["sh", "/etc/valkey/start.sh"]), config_map("port 6379\n")]
         ),
         "computed": Case(
@@ -176,16 +180,14 @@ GOOD: Cases = {
                 with_server(command=["sh", "-c", 'exec valkey-server --maxmemory "$((LIMIT * 3 / 4))"']),
             ]
         ),
-        "a job by the server's image": one(
+        "CronJob with the server image": one(
             resource("CronJob", "backup", {"spec": {"jobTemplate": {"spec": {"template": {"spec": pod_spec()}}}}})
         ),
-        "an image that reads variables of its own": Case(
-            [with_server(image="bitnami/valkey:9.1.2", command=None), config_map("port 6379\n")]
-        ),
+        "Bitnami image": Case([with_server(image="bitnami/valkey:9.1.2", command=None), config_map("port 6379\n")]),
     },
     "grace-period": {
         "in memory": one(statefulset(spec=pod_spec(terminationGracePeriodSeconds=30.0), volumeClaimTemplates=[])),
-        "a volume with a field that says nothing": one(
+        "emptyDir with a null PVC field": one(
             statefulset(
                 volumeClaimTemplates=[],
                 spec=pod_spec(

@@ -1,4 +1,4 @@
-"""Reading in what may be unknown: paths, selectors, quantities, image references, the server's configuration."""
+"""Accessors that tolerate missing and unknown values, and parsers for quantities, images, selectors and valkey.conf."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _REFERENCE = re.compile(r"(?P<repository>[^@\s]+?)(?::(?P<tag>[\w][\w.-]{0,127})
 
 
 def at(value: Any, *path: str | int) -> Any:
-    """What stands at a path: None where there is nothing, UNKNOWN where it, or something on the way, isn't known."""
+    """Return the value at a path: None if it is missing, UNKNOWN if it or one of its parents is unknown."""
     for part in path:
         if value is UNKNOWN:
             return UNKNOWN
@@ -42,40 +42,40 @@ def at(value: Any, *path: str | int) -> Any:
     return value
 
 
-def items(value: Any) -> list[Any]:
-    """The entries of a list that are known; none where there is no list."""
+def as_list(value: Any) -> list[Any]:
+    """Return the known items of a list, or an empty list for any other value."""
     return [entry for entry in value if entry is not UNKNOWN] if _is_list(value) else []
 
 
-def is_vague(value: Any) -> bool:
-    """Whether anything in it is unknown, so that what isn't seen in it may be there all the same."""
+def has_unknown(value: Any) -> bool:
+    """Return whether the value is UNKNOWN or contains UNKNOWN at any depth."""
     if isinstance(value, Mapping):
-        return any(is_vague(part) for part in value.values())
-    return any(is_vague(part) for part in value) if _is_list(value) else value is UNKNOWN
+        return any(has_unknown(part) for part in value.values())
+    return any(has_unknown(part) for part in value) if _is_list(value) else value is UNKNOWN
 
 
-def mapping(value: Any) -> Mapping[str, Any]:
-    """A known mapping; an empty one for anything else."""
+def as_map(value: Any) -> Mapping[str, Any]:
+    """Return the value if it is a mapping, otherwise an empty one."""
     return value if isinstance(value, Mapping) else {}
 
 
-def text(value: Any) -> str:
-    """Known text; "" for anything else."""
+def as_str(value: Any) -> str:
+    """Return the value if it is a string, otherwise an empty one."""
     return value if isinstance(value, str) else ""
 
 
-def whole(value: Any) -> int | None:
-    """A known whole number (they travel as floats); None for anything else."""
+def as_int(value: Any) -> int | None:
+    """Return a whole number as an integer, or None for any other value. Pulumi encodes all numbers as floats."""
     if isinstance(value, bool) or not isinstance(value, int | float) or not isfinite(value) or value != int(value):
         return None
     return int(value)
 
 
-def quantity(value: Any) -> Fraction | None:
-    """A Kubernetes quantity; None where it isn't one, or isn't known."""
+def parse_quantity(value: Any) -> Fraction | None:
+    """Parse a Kubernetes quantity such as `512Mi`. Return None if it is invalid or unknown."""
     if isinstance(value, int | float) and not isinstance(value, bool):
         return Fraction(value) if isfinite(value) else None
-    match = _QUANTITY.fullmatch(text(value).strip())
+    match = _QUANTITY.fullmatch(as_str(value).strip())
     if not match:
         return None
     if match[2]:
@@ -83,29 +83,28 @@ def quantity(value: Any) -> Fraction | None:
     return Fraction(match[1]) * _SUFFIXES[match[3]] if match[3] in _SUFFIXES else None
 
 
-def memory_bytes(value: str) -> int | None:
-    """The bytes of a memory value of the server's configuration; None where it isn't one."""
+def parse_memory(value: str) -> int | None:
+    """Parse a valkey.conf memory value such as `100mb` into bytes. Return None if it is invalid."""
     match = _MEMORY.fullmatch(value)
     return int(match[1]) * _MEMORY_UNITS[(match[2] or "b").lower()] if match else None
 
 
 @dataclass(frozen=True)
 class Image:
-    """An image reference in its parts; "" for those that it lacks."""
+    """A parsed image reference. Missing parts are empty strings."""
 
     repository: str
     tag: str
     digest: str
 
     @property
-    def last(self) -> str:
-        """The last part of the repository, without host and folders."""
+    def basename(self) -> str:
+        """The last path segment of the repository."""
         return self.repository.rpartition("/")[2]
 
     @property
-    def full(self) -> str:
-        """The repository with its registry: `valkey/valkey` is `docker.io/valkey/valkey`, and so is what else is
-        written for it."""
+    def normalized(self) -> str:
+        """The repository with its canonical registry: `valkey/valkey` becomes `docker.io/valkey/valkey`."""
         host, _, path = self.repository.partition("/")
         if not path or not (set(".:") & set(host) or host == "localhost"):
             host, path = DOCKER_HUB, self.repository
@@ -113,8 +112,8 @@ class Image:
         return f"{host}/library/{path}" if host == DOCKER_HUB and "/" not in path else f"{host}/{path}"
 
 
-def image(reference: str) -> Image:
-    """Takes a reference apart."""
+def parse_image(reference: str) -> Image:
+    """Split an image reference into repository, tag and digest."""
     match = _REFERENCE.fullmatch(reference)
     if not match:
         return Image(reference, "", "")
@@ -125,35 +124,35 @@ def image(reference: str) -> Image:
 
 
 def selects(selector: Any, labels: Any) -> bool | None:
-    """Whether a label selector takes what has these labels; None where that isn't known yet.
+    """Return whether a Kubernetes label selector matches the labels, or None if either is unknown.
 
-    An empty selector takes all. Expressions are judged as Kubernetes does.
+    An empty selector matches everything.
     """
-    if is_vague(selector) or is_vague(labels):
+    if has_unknown(selector) or has_unknown(labels):
         return None
-    stated, wanted = mapping(labels), mapping(at(selector, "matchLabels"))
-    if any(stated.get(key) != value for key, value in wanted.items()):
+    actual, wanted = as_map(labels), as_map(at(selector, "matchLabels"))
+    if any(actual.get(key) != value for key, value in wanted.items()):
         return False
-    return all(_holds(expression, stated) for expression in items(at(selector, "matchExpressions")))
+    return all(_matches_expression(expression, actual) for expression in as_list(at(selector, "matchExpressions")))
 
 
-def _holds(expression: Any, labels: Mapping[str, Any]) -> bool:
-    key, values = text(at(expression, "key")), items(at(expression, "values"))
+def _matches_expression(expression: Any, labels: Mapping[str, Any]) -> bool:
+    key, values = as_str(at(expression, "key")), as_list(at(expression, "values"))
     return {
         "In": labels.get(key) in values,
         "NotIn": labels.get(key) not in values,
         "Exists": key in labels,
         "DoesNotExist": key not in labels,
-    }.get(text(at(expression, "operator")), True)
+    }.get(as_str(at(expression, "operator")), True)
 
 
 @lru_cache(maxsize=256)
-def directives(content: str) -> tuple[tuple[str, list[str]], ...]:
-    """The lines of a server's configuration as (name in small letters, words). No comments."""
-    return tuple(_lines(content))
+def parse_config(content: str) -> tuple[tuple[str, list[str]], ...]:
+    """Parse valkey.conf into (lowercase directive, arguments) pairs, skipping comments."""
+    return tuple(_config_lines(content))
 
 
-def _lines(content: str) -> Iterator[tuple[str, list[str]]]:
+def _config_lines(content: str) -> Iterator[tuple[str, list[str]]]:
     for line in content.splitlines():
         if not line.strip() or line.lstrip().startswith("#"):
             continue
@@ -165,10 +164,10 @@ def _lines(content: str) -> Iterator[tuple[str, list[str]]]:
             yield words[0].lower(), words[1:]
 
 
-def arguments(words: Sequence[str]) -> Iterator[tuple[str, list[str]]]:
-    """The settings on a server's command line (`--maxmemory 100mb`), as `directives` gives those of a file."""
+def parse_arguments(words: Sequence[str]) -> Iterator[tuple[str, list[str]]]:
+    """Parse server options such as `--maxmemory 100mb` into the same pairs as `parse_config`."""
     name, values = "", list[str]()
-    for word in _apart(words):
+    for word in _split_embedded_options(words):
         if word.startswith("--") and len(word) > 2:
             if name:
                 yield name, values
@@ -179,18 +178,18 @@ def arguments(words: Sequence[str]) -> Iterator[tuple[str, list[str]]]:
         yield name, values
 
 
-def _apart(words: Sequence[str]) -> Iterator[str]:
-    """The words one by one, where one of them is a shell's script, or several settings as the server takes them too."""
+def _split_embedded_options(words: Sequence[str]) -> Iterator[str]:
+    """Yield the words, splitting any word that is a shell script or contains several options."""
     for word in words:
         if "--" not in word or not re.search(r"\s", word):
             yield word
             continue
-        # What follows an operator of the shell belongs to another command.
+        # A shell operator starts another command. Present it as an option, so that it ends the current option.
         yield from (f"--{part}" if part in OPERATORS else part for part in script_words(word))
 
 
 def script_words(script: str) -> Iterator[str]:
-    """The words of a shell's script one by one, with its operators between its commands."""
+    """Yield the words of a shell script, with the operators between commands as separate words."""
     for part in re.split(r"([;&|\n])", script.replace("\\\n", " ")):
         if part in OPERATORS:
             yield part
@@ -201,10 +200,10 @@ def script_words(script: str) -> Iterator[str]:
             yield from part.split()
 
 
-def is_reference(word: str, *, in_script: bool = False) -> bool:
-    """Whether it only names a variable of the environment, as Kubernetes, templates and shells write them.
+def is_variable_reference(word: str, *, in_script: bool = False) -> bool:
+    """Return whether the word is only a variable reference in Kubernetes, template or shell syntax.
 
-    Outside of a script, `$word` is one only in capitals: nobody but a shell would take it for a variable.
+    Outside a script, `$word` counts only in uppercase, because `$hunter2` is more likely a literal.
     """
     return bool((_IN_SCRIPT if in_script else _VARIABLE).fullmatch(word.strip("\"'")))
 

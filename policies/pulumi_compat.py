@@ -1,0 +1,254 @@
+"""Every use of Pulumi's undocumented interfaces in the policy pack.
+
+The public API of pulumi-policy cannot validate a whole profile, observe resources whichever rules are enabled, or
+register one policy for both resources and the stack. This module provides those features. It depends on:
+
+- the private gRPC servicer of pulumi-policy, and the fields of the analyzer protocol's requests;
+- the SDK's encoding of secrets and unknown values;
+- the `PULUMI_*` environment variables that the Python language host sets for a policy pack.
+
+`self_check` verifies the first two at start-up. If the variables do not name a stack, `current_stack` returns None and
+the rules that need the previous state report a violation.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, cast
+
+import grpc
+import pulumi_policy.policy
+from google.protobuf import json_format, struct_pb2
+from pulumi_policy import (
+    Policy,
+    PolicyPack,
+    PolicyResource,
+    ResourceValidationPolicy,
+    StackValidationArgs,
+    StackValidationPolicy,
+)
+
+from .model import UNKNOWN, Resource, StackName
+
+
+class IncompatibleSdkError(Exception):
+    """The installed Pulumi SDKs lack an internal interface that the pack depends on."""
+
+    def __init__(self, cause: str) -> None:
+        super().__init__(
+            "the policy pack cannot run with the installed versions of pulumi and pulumi-policy\n"
+            f"  cause: {cause}\n"
+            "  fix:   install pulumi-policy 1.21, or adapt pulumi_compat.py in the policy pack to the installed version"
+        )
+
+
+try:
+    from pulumi.runtime.config import get_config_env, get_config_secret_keys_env
+    from pulumi.runtime.proto import analyzer_pb2
+    from pulumi_policy.deserialize import SPECIAL_SECRET_SIG, SPECIAL_SIG_KEY, deserialize_properties
+    from pulumi_policy.proxy import UNKNOWN_STRING_VALUE, UnknownValueError, unknown_checking_proxy
+except ImportError as error:
+    raise IncompatibleSdkError(str(error)) from error
+
+_SERVICER = "_PolicyAnalyzerServicer"
+_OVERRIDDEN_METHODS = ("Configure", "Remediate", "Analyze", "AnalyzeStack")
+#: The fields of the analyzer protocol that this module reads or clears, by message type.
+_REQUEST_FIELDS = {
+    "ConfigureAnalyzerRequest": ("policyConfig",),
+    "PolicyConfig": ("properties",),
+    "AnalyzeRequest": ("urn", "type", "name", "properties", "options", "provider"),
+    "AnalyzerResourceOptions": ("protect", "ignoreChanges", "aliases"),
+    "AnalyzeStackRequest": ("resources",),
+    "AnalyzerResource": ("properties", "provider"),
+}
+_HELM_TYPE_PREFIX = "kubernetes:helm.sh/"
+
+ProfileValidator = Callable[[Mapping[str, Mapping[str, Any]]], Iterable[str]]
+ResourceObserver = Callable[[Resource], None]
+
+
+def self_check() -> None:
+    """Raise IncompatibleSdkError unless the installed SDKs have the internals that this module depends on."""
+    if problems := [*_servicer_problems(), *_protocol_problems(), *_decoding_problems()]:
+        raise IncompatibleSdkError("; ".join(problems))
+
+
+def _servicer_problems() -> Iterator[str]:
+    servicer = getattr(pulumi_policy.policy, _SERVICER, None)
+    if servicer is None:
+        yield f"pulumi_policy.policy.{_SERVICER} does not exist"
+        return
+    yield from (f"{_SERVICER}.{name} does not exist" for name in _OVERRIDDEN_METHODS if not hasattr(servicer, name))
+    # Replacing the class takes effect only if PolicyPack resolves it by name when it starts the server.
+    if _SERVICER not in PolicyPack.__init__.__code__.co_names:
+        yield f"PolicyPack does not use {_SERVICER}"
+
+
+def _protocol_problems() -> Iterator[str]:
+    for name, fields in _REQUEST_FIELDS.items():
+        message = analyzer_pb2.DESCRIPTOR.message_types_by_name.get(name)
+        present = message.fields_by_name if message is not None else ()
+        yield from (f"the analyzer protocol has no field {name}.{field}" for field in fields if field not in present)
+
+
+def _decoding_problems() -> Iterator[str]:
+    encoded = {"secret": {SPECIAL_SIG_KEY: SPECIAL_SECRET_SIG, "value": "x"}, "list": [1.0, UNKNOWN_STRING_VALUE]}
+    if _decode(encoded) != {"secret": "x", "list": [1.0, UNKNOWN]}:
+        yield "pulumi-policy decodes secrets or unknown values differently"
+
+
+def install_hooks(validate_profile: ProfileValidator, observe: ResourceObserver) -> None:
+    """Make `PolicyPack` serve the engine with `hooked_servicer`. Call this once, before creating the `PolicyPack`.
+
+    Raises IncompatibleSdkError if `self_check` fails.
+    """
+    self_check()
+    setattr(pulumi_policy.policy, _SERVICER, hooked_servicer(validate_profile, observe))
+
+
+def hooked_servicer(validate_profile: ProfileValidator, observe: ResourceObserver) -> Any:
+    """Return a subclass of the SDK's gRPC servicer that calls two hooks.
+
+    `validate_profile` receives the whole profile, including names that the engine does not recognize, before any rule
+    runs. If it yields errors, the preview or update fails. `observe` receives each resource before its policies run.
+    Policies must take the properties from there, because the servicer strips them from the request.
+    """
+    base: Any = getattr(pulumi_policy.policy, _SERVICER)
+
+    class HookedServicer(base):
+        def Configure(self, request: Any, context: Any) -> Any:  # noqa: N802
+            profile = {name: json_format.MessageToDict(rule.properties) for name, rule in request.policyConfig.items()}
+            if errors := list(validate_profile(profile)):
+                context.abort(grpc.StatusCode.INVALID_ARGUMENT, "\n".join(["invalid policy profile", *errors]))
+            return super().Configure(request, context)
+
+        def Remediate(self, request: Any, context: Any) -> Any:  # noqa: N802
+            _strip_properties(request)
+            return super().Remediate(request, context)
+
+        def Analyze(self, request: Any, context: Any) -> Any:  # noqa: N802
+            observe(_resource_from_request(request))
+            _strip_properties(request)
+            return super().Analyze(request, context)
+
+        def AnalyzeStack(self, request: Any, context: Any) -> Any:  # noqa: N802
+            for resource in request.resources:
+                _strip_properties(resource, keep="metadata")
+            return super().AnalyzeStack(request, context)
+
+    return HookedServicer
+
+
+def _strip_properties(message: Any, keep: str = "") -> None:
+    """Remove the provider and every property except `keep` from a request.
+
+    The SDK deserializes them again for each policy, which would dominate the time of a preview.
+    """
+    kept = struct_pb2.Struct()
+    if keep in message.properties.fields:
+        kept.fields[keep].CopyFrom(message.properties.fields[keep])
+    message.properties.CopyFrom(kept)
+    message.ClearField("provider")
+
+
+class ResourceAndStackPolicy(ResourceValidationPolicy, StackValidationPolicy):
+    """A policy that validates each resource and then the whole stack, under one name.
+
+    The servicer selects policies with `isinstance`, so it calls `validate` in both phases.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        description: str,
+        validate_resource: Callable[..., None],
+        validate_stack: Callable[..., None],
+        **options: Any,
+    ) -> None:
+        """Create the policy. `options` are the keyword arguments of `pulumi_policy.Policy`."""
+        Policy.__init__(self, name, description, **options)
+        self._validate_resource, self._validate_stack = validate_resource, validate_stack
+
+    def validate(self, args: Any, report_violation: Any) -> None:
+        """Validate a resource or the stack, depending on the type of `args`."""
+        validate = self._validate_stack if isinstance(args, StackValidationArgs) else self._validate_resource
+        validate(args, report_violation)
+
+    def has_validation(self) -> bool:
+        """Return True: the policy validates resources."""
+        return True
+
+    def has_remediation(self) -> bool:
+        """Return False: the policy never changes a resource."""
+        return False
+
+
+def _resource_from_request(request: Any) -> Resource:
+    encoded = json_format.MessageToDict(request.properties)
+    # Helm stores a release's values in a Secret. Any other object exposes a value to every reader of the object,
+    # even if the program marks the value as secret, so the rules must see it.
+    if request.type.startswith(_HELM_TYPE_PREFIX):
+        encoded = _mask_secrets(encoded)
+    return Resource(
+        urn=request.urn,
+        type=request.type,
+        name=request.name,
+        props=_decode(encoded),
+        protect=request.options.protect,
+        ignore_changes=tuple(request.options.ignoreChanges),
+        aliases=tuple(request.options.aliases),
+    )
+
+
+def _mask_secrets(encoded: Any) -> Any:
+    """Replace each secret in encoded properties with the marker for an unknown value."""
+    if isinstance(encoded, dict):
+        fields = cast("dict[str, Any]", encoded)
+        if fields.get(SPECIAL_SIG_KEY) == SPECIAL_SECRET_SIG:
+            return UNKNOWN_STRING_VALUE
+        return {key: _mask_secrets(value) for key, value in fields.items()}
+    return [_mask_secrets(item) for item in cast("list[Any]", encoded)] if isinstance(encoded, list) else encoded
+
+
+def _decode(encoded: dict[str, Any]) -> Any:
+    return to_plain(unknown_checking_proxy(deserialize_properties(encoded)))
+
+
+def to_plain(value: Any) -> Any:
+    """Convert the SDK's proxies, which raise on access to an unknown value, to dicts and lists that contain UNKNOWN."""
+    if isinstance(value, Mapping):
+        return {key: _plain_item(value, key) for key in value}
+    if isinstance(value, Sequence) and not isinstance(value, str | bytes):
+        return [_plain_item(value, index) for index in range(len(value))]
+    return value
+
+
+def _plain_item(proxy: Any, key: Any) -> Any:
+    try:
+        return to_plain(proxy[key])
+    except UnknownValueError:
+        return UNKNOWN
+
+
+def output_metadata(resource: PolicyResource) -> Any:
+    """Return the `metadata` output of a resource in a stack validation: plain data, UNKNOWN, or None if absent."""
+    return _plain_item(resource.props, "metadata") if "metadata" in resource.props else None
+
+
+def current_stack() -> StackName | None:
+    """Return the stack that is being previewed or updated, or None if the environment does not name one."""
+    project, stack = os.environ.get("PULUMI_PROJECT"), os.environ.get("PULUMI_STACK")
+    if not project or not stack:
+        return None
+    # File and object store backends have a single organization with this literal name.
+    return StackName(os.environ.get("PULUMI_ORGANIZATION") or "organization", project, stack)
+
+
+def plaintext_config() -> dict[str, str]:
+    """Return the stack config without secrets.
+
+    A structured value that contains a secret is omitted entirely, because Pulumi does not report which part is secret.
+    """
+    secret_keys = get_config_secret_keys_env()
+    return {key: value for key, value in get_config_env().items() if key not in secret_keys}

@@ -1,0 +1,53 @@
+"""The start-up self-check, and the confinement of Pulumi's internals to one module."""
+
+import re
+from pathlib import Path
+
+import pulumi_policy.policy
+import pytest
+
+from policies import pack, pulumi_compat
+from policies.pulumi_compat import IncompatibleSdkError, current_stack, self_check
+
+
+def test_installed_sdk_passes() -> None:
+    self_check()
+
+
+@pytest.mark.parametrize(
+    ("target", "value", "cause"),
+    [
+        ("pulumi_policy.policy._PolicyAnalyzerServicer", object, "AnalyzeStack does not exist"),
+        ("pulumi_policy.PolicyPack.__init__", lambda _self: None, "PolicyPack does not use"),
+        ("policies.pulumi_compat._REQUEST_FIELDS", {"AnalyzeRequest": ("gone",)}, "AnalyzeRequest.gone"),
+        ("policies.pulumi_compat.UNKNOWN_STRING_VALUE", "another marker", "unknown values"),
+    ],
+    ids=["method", "servicer lookup", "protocol field", "encoding"],
+)
+def test_sdk_change_is_detected(monkeypatch: pytest.MonkeyPatch, target: str, value: object, cause: str) -> None:
+    monkeypatch.setattr(target, value)
+    with pytest.raises(IncompatibleSdkError, match=cause):
+        self_check()
+
+
+def test_pack_does_not_start_with_an_incompatible_sdk(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(pulumi_policy.policy, "_PolicyAnalyzerServicer")
+    with pytest.raises(IncompatibleSdkError, match="_PolicyAnalyzerServicer does not exist"):
+        pack.register()
+
+
+@pytest.mark.parametrize("missing", ["PULUMI_PROJECT", "PULUMI_STACK"])
+def test_stack_name_needs_project_and_stack(monkeypatch: pytest.MonkeyPatch, missing: str) -> None:
+    monkeypatch.delenv("PULUMI_ORGANIZATION", raising=False)
+    monkeypatch.setenv("PULUMI_PROJECT", "team")
+    monkeypatch.setenv("PULUMI_STACK", "prod")
+    assert str(current_stack()) == "organization/team/prod"
+    monkeypatch.delenv(missing)
+    assert current_stack() is None
+
+
+def test_no_other_module_imports_a_submodule_of_the_sdks() -> None:
+    """import-linter cannot distinguish the submodules of an external package."""
+    compat = Path(pulumi_compat.__file__)
+    internal = re.compile(r"^\s*(from|import) pulumi(_policy)?\.", re.MULTILINE)
+    assert [file for file in compat.parent.rglob("*.py") if internal.search(file.read_text())] == [compat]
