@@ -6,7 +6,7 @@
 #   kubectl get storageclasses
 #   docker buildx imagetools inspect valkey/valkey:9.1.2 --format '{{.Manifest.Digest}}'
 #   docker buildx imagetools inspect python:3.13.9-slim --format '{{.Manifest.Digest}}'
-# And have the Secret `valkey-tls` made, with a certificate for all instances: see "Encrypt connections" in docs/how-to.md.
+# And have the Secret `valkey-tls` made, with a certificate for all instances: see docs/how-to/enable-tls.md.
 # Judged in CI by policies/profiles/prod.json.
 config:
   valkey:kubernetes:

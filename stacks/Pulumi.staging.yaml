@@ -1,7 +1,7 @@
 # yaml-language-server: $schema=../docs/reference/stack-config.schema.json
 # As production, smaller. Pin your cluster before the first `up`:
 #   pulumi config set --stack staging --path valkey:kubernetes.context my-staging
-# And have the Secret `valkey-tls` made, with a certificate for both instances: see "Encrypt connections" in docs/how-to.md.
+# And have the Secret `valkey-tls` made, with a certificate for both instances: see docs/how-to/enable-tls.md.
 # Judged in CI by policies/profiles/staging.json.
 config:
   valkey:kubernetes:

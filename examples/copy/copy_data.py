@@ -3,8 +3,7 @@
     python copy_data.py sessions.old.svc sessions.new.svc --from-password /from/password --to-password /to/password
 
 Either may be a cluster; of a dataset name the Service of its primary, `<instance>-rw`. Needs valkey-py, and a place
-from where the Pods can be reached: `job.yaml` runs it in one. What to do before and after is in docs/how-to.md, under
-"Copy the data to another instance".
+from where the Pods can be reached: `job.yaml` runs it in one. See docs/how-to/copy-data.md for the procedure.
 """
 
 from __future__ import annotations

@@ -89,7 +89,8 @@ def refuse_to_leave_behind(olds: Props, news: Props) -> None:
         "far would run on where it is, without Pulumi knowing of it",
         where=" and ".join(f"kubernetes.{key}" for key in keys),
         remedy="Put it back as it was. To have the instance in another Kubernetes cluster, make a new stack for that "
-        "and copy the data. If the former cluster is gone, docs/how-to.md says how to have Pulumi forget it.",
+        "and copy the data. If the former cluster is gone, see "
+        "docs/troubleshooting.md#forget-a-deleted-kubernetes-cluster.",
     )
 
 

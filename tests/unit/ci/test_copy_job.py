@@ -32,7 +32,7 @@ def test_what_it_names_is_there() -> None:
     assert "/script/copy_data.py" in container["command"][2]
     assert (
         "kubectl -n valkey create configmap copy-data --from-file=examples/copy/copy_data.py"
-        in (CHECKOUT / "docs" / "how-to.md").read_text()
+        in (CHECKOUT / "docs" / "how-to" / "copy-data.md").read_text()
     )
 
 

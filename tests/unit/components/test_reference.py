@@ -45,8 +45,8 @@ def test_its_example_is_accepted() -> None:
 
 def test_the_deployer_is_told_every_right_that_agents_are_granted() -> None:
     """Kubernetes lets nobody grant what they don't have."""
-    page = (REFERENCE.parent / "how-to.md").read_text()
-    section = " ".join(page.partition("## Give the deployer its rights")[2].partition("\n## ")[0].split())
+    page = (REFERENCE.parent / "how-to" / "grant-permissions.md").read_text()
+    section = " ".join(page.partition("## Permissions of the deployer")[2].partition("\n## ")[0].split())
     named = {"config_map": "c", "secret": "s"}
     granted = [
         *rules("t", shards=1, replicas=1, **named),
@@ -56,5 +56,5 @@ def test_the_deployer_is_told_every_right_that_agents_are_granted() -> None:
         (group,), (resource,) = rule["apiGroups"], rule["resources"]
         assert f"`{resource}{f'.{group}' if group else ''}`" in section, rule
     watched = {rule["resources"][0] for rule in granted if "watch" in rule["verbs"]}
-    told = section.partition("so `watch` on")[2]
+    told = section.partition("must therefore keep `watch` on")[2]
     assert {one for one in watched if f"`{one}`" not in told} == set()

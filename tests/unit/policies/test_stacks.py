@@ -125,7 +125,7 @@ def test_documented_scale_in_passes_with_the_documented_exceptions() -> None:
     back["valkey:instances"]["catalog"]["shards"] = 5
     assert {rule for rule, _, _ in violations_of("prod", loose, before=now)} == {"protected"}
     assert {rule for rule, _, _ in violations_of("prod", fewer, before=loose)} == {"protected", "data-kept"}
-    documented = (CHECKOUT / "docs" / "how-to.md").read_text().partition("```json\n")[2].partition("```")[0]
+    documented = (CHECKOUT / "docs/how-to/scale.md").read_text().partition("```json\n")[2].partition("```")[0]
     exceptions = json.loads(documented)
     assert violations_of("prod", loose, before=now, rules=exceptions) == []
     assert violations_of("prod", fewer, before=loose, rules=exceptions) == []

@@ -186,7 +186,7 @@ def test_the_documented_command_checks_a_stack(tmp_path: Path, slots: str, code:
 
 def test_the_documentation_writes_shards_as_texts() -> None:
     unquoted = re.compile(r"(slots|primaries): \{\d|`\{\d+: ")
-    for document in [*(CHECKOUT / "docs").glob("*.md"), *REFERENCE.iterdir(), CHECKOUT / "README.md"]:
+    for document in [*(CHECKOUT / "docs").rglob("*"), CHECKOUT / "README.md"]:
         if document.suffix in (".md", ".json"):
             assert not unquoted.search(document.read_text()), document
 
