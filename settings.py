@@ -52,23 +52,24 @@ class Kubernetes(Model):
 
     context: Annotated[str, AfterValidator(_name)] | None = Field(
         default=None,
-        description="Context of the kubeconfig. Pin it, so that switching contexts by hand never redirects an `up`. "
-        "Without it, the kubeconfig's current context.",
+        description="Kubeconfig context. Set it so that switching contexts cannot redirect `pulumi up` to another "
+        "cluster. Defaults to the current context.",
     )
     namespace: Annotated[str, AfterValidator(_namespace)] = Field(
         default="valkey",
-        description="Namespace of all instances of the stack. Where there is none of that name it is created, held to "
-        "the `restricted` Pod Security Standard, and removed by `pulumi destroy` unless something in it must stay.",
+        description="Namespace of all instances in the stack. If it does not exist, it is created with the "
+        "`restricted` Pod Security Standard, and `pulumi destroy` removes it unless it contains objects that must be "
+        "kept.",
     )
     kubeconfig: Annotated[str, AfterValidator(_name)] | None = Field(
         default=None,
-        description="Path of a kubeconfig, or its contents as a secret (`pulumi config set --secret --path`). Without "
-        "it `$KUBECONFIG`, else `~/.kube/config`, else the service account of the Pod that Pulumi runs in.",
+        description="Path to a kubeconfig, or its contents as a secret (`pulumi config set --secret --path`). "
+        "Defaults to `$KUBECONFIG`, then `~/.kube/config`, then the ServiceAccount of the Pod in which Pulumi runs.",
     )
     transport: Literal["portForward", "direct"] = Field(
         default="portForward",
-        description="How `pulumi up` reaches the servers: through the API server, or at their addresses, which takes a "
-        "Pulumi that runs inside the cluster's network.",
+        description="How `pulumi up` connects to the servers: by port-forwarding through the API server, or directly "
+        "to the Pod IPs, which requires Pulumi to run inside the cluster network.",
     )
 
 
@@ -94,17 +95,17 @@ def _shared(defaults: dict[str, Any]) -> dict[str, Any]:
 class StackConfig(Model):
     """All of the stack config that is ours."""
 
-    kubernetes: Kubernetes = Field(default=Kubernetes(), description="Where.")
+    kubernetes: Kubernetes = Field(default=Kubernetes(), description="Kubernetes cluster and namespace to deploy to.")
     defaults: Annotated[dict[str, Any], AfterValidator(_shared)] = Field(
         default={},
-        description="What holds for every instance that doesn't say otherwise: any keys of an instance but `slots`, "
-        "`primaries`, `primary` and `handover`. What an architecture doesn't take is passed over for its instances, "
-        "where others take it. Mappings are merged key by key; `null` in an instance takes a default away.",
+        description="Default values for all instances: any instance key except `slots`, `primaries`, `primary` and "
+        "`handover`. A key is ignored for instances whose topology does not support it, provided that another "
+        "instance uses it. Maps are merged key by key, and `null` in an instance removes a default.",
     )
     instances: Annotated[
         dict[Annotated[str, AfterValidator(_instance_name)], Instance],
         AfterValidator(_apart),
-    ] = Field(description="What: instance name → instance.")
+    ] = Field(description="Map from instance name to instance spec.")
 
 
 @dataclass(frozen=True)

@@ -20,16 +20,17 @@ from .sentinel_rules import OF_THEIR_PODS
 from .versions import SETTINGS
 
 _WHICH = (
-    "`cluster`: shards, of which each has a primary; `failover`: one primary, which Sentinels fail over; `replica`: "
-    "one primary, which the agents fail over, or a single server. From `failover` to `replica` and back an instance "
-    "moves in place; from and to `cluster` it doesn't."
+    "Topology. `cluster`: several shards, each with a primary. `failover`: one primary, with Sentinel failover. "
+    "`replica`: one primary with Lease failover, or a single server. An instance can change between `failover` and "
+    "`replica` in place, but not from or to `cluster`."
 )
 
 
 class _Instance(Model):
     protect: bool = Field(
         default=False,
-        description="Pulumi refuses to delete or replace anything of the instance, until an `up` with `false` here.",
+        description="Makes Pulumi refuse to delete or replace any resource of the instance. To lift the protection, "
+        "set `false` and run `pulumi up`.",
     )
 
 

@@ -179,8 +179,8 @@ Text253 = Annotated[str, PlainValidator(_any_text)]
 class Amounts(Model):
     """Amounts of CPU and memory."""
 
-    cpu: Cpu | None = Field(default=None, description="CPUs: `100m`, `0.5`, `2`.")
-    memory: Memory | None = Field(default=None, description="Bytes: `128Mi`, `1Gi`.")
+    cpu: Cpu | None = Field(default=None, description="CPU quantity, such as `100m`, `0.5` or `2`.")
+    memory: Memory | None = Field(default=None, description="Memory quantity, such as `128Mi` or `1Gi`.")
 
 
 class Resources(Model):
@@ -189,11 +189,11 @@ class Resources(Model):
     runs: ClassVar[str] = "a server"
     least_memory: ClassVar[str] = LEAST_LIMIT
 
-    requests: Amounts = Field(default=Amounts(), description="What the scheduler reserves on a node.")
+    requests: Amounts = Field(default=Amounts(), description="Resources that the scheduler reserves for the container.")
     limits: Amounts = Field(
         default=Amounts(),
-        description="What the container may use at most. `maxmemory` follows from the memory limit. Without "
-        "either, nothing bounds the dataset, and `preview` warns.",
+        description="Resource limits of the container. The default `maxmemory` is derived from the memory limit. If "
+        "neither is set, memory use is unbounded and the preview warns.",
     )
 
     @model_validator(mode="after")
@@ -208,7 +208,7 @@ class AgentResources(Resources):
     runs: ClassVar[str] = "an agent"
     least_memory: ClassVar[str] = LEAST_AGENT_LIMIT
 
-    limits: Amounts = Field(default=Amounts(), description="What the container may use at most.")
+    limits: Amounts = Field(default=Amounts(), description="Resource limits of the container.")
 
 
 class Agent(Model):
@@ -216,44 +216,44 @@ class Agent(Model):
 
     image: Annotated[str, AfterValidator(_agent_image)] = Field(
         default=AGENT_IMAGE,
-        description="Image with Python 3.11 or newer as `python` on its PATH, with tag or digest. All of the agent's "
-        "code comes in a ConfigMap.",
+        description="Image with Python 3.11 or later as `python` on its PATH, with a tag or digest. The agent's code "
+        "is mounted from a ConfigMap.",
     )
     resources: AgentResources = Field(
         default=AgentResources(requests=Amounts(cpu="10m", memory="32Mi"), limits=Amounts(memory="96Mi")),
-        description="CPU and memory of each agent. As soon as it is written, only what is written holds.",
+        description="CPU and memory of each agent. A value replaces the whole default.",
     )
     heal: bool = Field(
         default=True,
-        description="Whether the agents heal the instance between two runs of Pulumi. Without it, for a time of "
-        "maintenance, only `pulumi up` does. They keep guarding starts, standing in for a primary that died, and "
-        "applying settings.",
+        description="Whether the agents repair the instance between Pulumi runs. Set `false` during maintenance to "
+        "leave repairs to `pulumi up`. The agents still gate server starts, fail over from a crashed primary, and "
+        "apply settings.",
     )
     log: Literal["text", "json"] = Field(
-        default="text", description="How the agents log: a line of text for each event, or a line of JSON."
+        default="text", description="Log format of the agents: one line of plain text or JSON per event."
     )
 
 
 class Persistence(Model):
     """A volume for each Pod, and an append-only file on it."""
 
-    size: VolumeSize = Field(description="Size of each Pod's volume. It can grow, in place; never shrink.")
+    size: VolumeSize = Field(description="Size of each Pod's volume. It can be increased in place, but not reduced.")
     storage_class_name: ObjectName | None = Field(
         default=None,
-        description="StorageClass of the volumes; without it, the cluster's default class. Fixed at creation.",
+        description="StorageClass of the volumes. Defaults to the cluster's default class. Immutable.",
     )
     reclaim_policy: Literal["Retain", "Delete"] = Field(
         default="Retain",
-        description="Whether `pulumi destroy` keeps the volume claims (and with them the namespace). What the last "
-        "`pulumi up` declared counts.",
+        description="Whether `pulumi destroy` keeps the PVCs and their namespace. The value from the last `pulumi "
+        "up` applies.",
     )
 
 
 class SecretKey(Model):
     """A key in a Kubernetes Secret."""
 
-    name: ObjectName = Field(description="Name of the Secret, in the instance's namespace.")
-    key: Annotated[str, AfterValidator(_secret_key)] = Field(default="password", description="The key in it.")
+    name: ObjectName = Field(description="Name of a Secret in the instance's namespace.")
+    key: Annotated[str, AfterValidator(_secret_key)] = Field(default="password", description="Key in the Secret.")
 
 
 class Auth(Model):
@@ -261,8 +261,8 @@ class Auth(Model):
 
     password_secret: SecretKey | None = Field(
         default=None,
-        description="A Secret of yours that holds the password. Without it, a password is generated into the Secret "
-        "`<instance>-auth`.",
+        description="Existing Secret that contains the password. If omitted, a password is generated and stored in "
+        "the Secret `<instance>-auth`.",
     )
 
 
@@ -270,8 +270,8 @@ class Takeover(Model):
     """When the best copies take over although no majority is there to elect them."""
 
     after_s: Annotated[int, between(10, 86400, "must be 10 to 86400 seconds")] = Field(
-        description="How long the others must have been silent, in seconds, 10 to 86400. Pods that came back empty are "
-        "gone for good, and not waited for.",
+        description="Seconds for which the missing members must be unreachable before a takeover, 10 to 86400. "
+        "Members that came back empty count as permanently lost and cause no delay.",
     )
 
 
@@ -280,8 +280,8 @@ class Rollout(Model):
 
     max_parallel_shards: Annotated[int, between(1, MAX_SHARDS, f"must be 1 to {MAX_SHARDS}")] = Field(
         default=1,
-        description="In how many shards at a time Pods are replaced. In each shard it is one after the other: "
-        "replicas, each in sync before the next; then the primary, which hands its role over first.",
+        description="Number of shards to update at a time. Within a shard, Pods are replaced one by one: first the "
+        "replicas, each in sync before the next, and then the primary after a switchover.",
     )
 
 
@@ -289,16 +289,17 @@ class Migration(Model):
     """How slots are moved from shard to shard when `shards` or `slots` change."""
 
     max_parallel: Annotated[int, between(1, MAX_SHARDS, f"must be 1 to {MAX_SHARDS}")] = Field(
-        default=_MOVES.max_parallel, description="How many shards give slots away at a time."
+        default=_MOVES.max_parallel, description="Maximum number of source shards that migrate slots at a time."
     )
     method: Literal["auto", "atomic", "keys"] = Field(
         default=_MOVES.method,
-        description="`atomic`: the servers move slots by themselves, which takes Valkey 9.0; `keys`: keys are sent in "
-        "batches, and clients follow redirections meanwhile. `auto`: atomic where the servers can.",
+        description="`atomic` uses atomic slot migration and requires Valkey 9.0. `keys` migrates keys in batches "
+        "while clients follow `ASK` redirections. `auto` selects `atomic` if the servers support it.",
     )
     pipeline: Annotated[int, between(1, 10000, "must be 1 to 10000")] = Field(
         default=_MOVES.pipeline,
-        description="With `keys`: how many keys a batch has at most, 1 to 10000. It has fewer where keys are large.",
+        description="Maximum number of keys per batch with the `keys` method, 1 to 10000. Batches of large keys are "
+        "smaller.",
     )
 
 
@@ -309,57 +310,56 @@ class InstanceSettings(Placement):
     cluster_mode: ClassVar[bool] = False
 
     image: Image | None = Field(
-        default=None, description="Image of the server, with tag or digest. Either this or `version`."
+        default=None, description="Server image, with a tag or digest. Mutually exclusive with `version`."
     )
     version: Version | None = Field(
         default=None,
-        description=f'Version line (`"9.1"`) or any of its releases (`"9.1.2"`), in quotes. Without `image` and '
-        f'`version`: `"{DEFAULT_LINE}"`, which is `{image_of(DEFAULT_LINE)}`.',
+        description='Minor version (`"9.1"`) or release (`"9.1.2"`), in quotes. If both `image` and `version` are '
+        f'omitted, defaults to `"{DEFAULT_LINE}"` (`{image_of(DEFAULT_LINE)}`).',
     )
     config: Annotated[Mapping[str, ConfigValue], PlainValidator(_config)] = Field(
         default={},
-        description="Settings of the server, name → value: text, number, true or false (`yes` and `no` in the server's "
-        "words), or a list of texts for settings with several entries. See *Settings of the server*.",
+        description="Map of `valkey.conf` settings. A value is a string, a number, a boolean (for `yes` and `no`), "
+        "or a list of strings for a setting with several entries. See *Server settings*.",
     )
     persistence: Persistence | None = Field(
         default=None,
-        description="Keeps the dataset on volumes. Without it, it lives in memory only, in several copies.",
+        description="Stores the data on persistent volumes. If omitted, the data exists only in the members' memory.",
     )
     resources: Resources = Field(
         default=Resources(requests=Amounts(cpu="100m", memory="256Mi"), limits=Amounts(memory="256Mi")),
-        description="CPU and memory of each server. As soon as it is written, only what is written holds: with "
-        "`requests` alone there is no limit.",
+        description="CPU and memory of each server. A value replaces the whole default: with only `requests`, there "
+        "is no limit.",
     )
-    auth: Auth = Field(default=Auth(), description="Authentication.")
+    auth: Auth = Field(default=Auth(), description="Client authentication.")
     tls: Tls | None = Field(
         default=None,
-        description="Servers and Sentinels speak TLS and nothing else. Without it everything goes in plaintext. Can be "
-        "changed only while the instance is paused. `config` may ask clients for certificates, too: "
-        "`{tls-auth-clients: true}`.",
+        description="Makes servers and Sentinels accept only TLS. If omitted, traffic is not encrypted. Can be "
+        "changed only while the instance is paused. To require client certificates, add `{tls-auth-clients: true}` "
+        "to `config`.",
     )
-    agent: Agent = Field(default=Agent(), description="The agent beside each server.")
+    agent: Agent = Field(default=Agent(), description="Settings of the agent sidecar in each server Pod.")
     timeout_s: Annotated[int, between(10, 86400, "must be 10 to 86400 seconds")] = Field(
         default=600,
-        description="How long one `pulumi up` works on the instance at most, in seconds. While slots move it is "
-        "counted anew from each that has arrived: then it ends only what stands still.",
+        description="Time limit in seconds for one `pulumi up` of the instance. The timer restarts after each "
+        "migrated slot, so a migration times out only if it stalls.",
     )
     restart: Text253 | None = Field(
         default=None,
-        description="Any text. Another one than before replaces all Pods, as a changed template does, without losing "
-        "data: the date of the day will do.",
+        description="Arbitrary string, such as a date. Changing it replaces all Pods in a rolling update.",
     )
     paused: bool = Field(
         default=False,
-        description="Stops all Pods and keeps everything else, the volumes above all: the members come back as they "
-        "were, with their data, when it is taken out. Needs `persistence`. Meanwhile shards, replicas, slots and the "
-        "line of the version stay as they are; other changes take effect when the Pods come back. `appendonly` can't "
-        "be switched on in the same `pulumi up`.",
+        description="Stops all Pods and keeps the volumes and all other objects. Remove it to resume with the same "
+        "members and data. Requires `persistence`. While paused, `shards`, `replicas`, `slots` and the minor version "
+        "cannot change; other changes take effect on resume. `appendonly` cannot be enabled in the run that pauses "
+        "the instance.",
     )
     allow_data_loss: bool = Field(
         default=False,
-        description="Consents to losing data: to going on where every copy is gone, or without a member that may have "
-        "the newest, and to replacing Pods that have the only one. `pulumi up` and its preview say when they need it. "
-        "Set it for the one `pulumi up` that does, and take it out again.",
+        description="Permits `pulumi up` to lose data: to continue after every copy is lost, to continue without a "
+        "member that may have the newest data, or to replace Pods that hold the only copy. The preview and `pulumi "
+        "up` report when it is required. Set it for that one run, and then remove it.",
     )
 
     @property
@@ -374,48 +374,45 @@ class ClusterSettings(InstanceSettings):
     cluster_mode: ClassVar[bool] = True
 
     shards: Annotated[int, between(1, MAX_SHARDS, f"a cluster has 3 to {MAX_SHARDS} shards")] = Field(
-        default=3, description=f"How many shards, 3 to {MAX_SHARDS}. A majority of the primaries decides on a failover."
+        default=3, description=f"Number of shards, 3 to {MAX_SHARDS}. A failover requires a majority of the primaries."
     )
     allow_few_shards: bool = Field(
-        default=False, description="Allows 1 or 2 shards, for development: such a cluster can't fail over by itself."
+        default=False, description="Allows 1 or 2 shards, for development. Such a cluster cannot elect a new primary."
     )
     replicas: Annotated[int, between(0, MAX_REPLICAS, f"a shard has 0 to {MAX_REPLICAS} replicas")] = Field(
-        default=1, description=f"How many replicas beside each primary, 0 to {MAX_REPLICAS}."
+        default=1, description=f"Number of replicas per primary, 0 to {MAX_REPLICAS}."
     )
     slots: Annotated[Mapping[int, str], PlainValidator(_slots)] | None = Field(
         default=None,
-        description='An explicit layout, shard → slots, as in `{"0": 0-5460, "1": 5461-10922, "2": 10923-16383}`. '
-        "Every slot from 0 to 16383 once. Without it, shards have equal parts and the fewest slots move.",
+        description='Explicit map from shard to slots, such as `{"0": 0-5460, "1": 5461-10922, "2": 10923-16383}`. '
+        "Every slot from 0 to 16383 must appear once. If omitted, slots are balanced evenly with the fewest moves.",
     )
     migration: Migration = Field(
-        default=Migration(), description="How slots are moved when `shards` or `slots` change."
+        default=Migration(), description="Settings for the slot migration that follows a change of `shards` or `slots`."
     )
-    rollout: Rollout = Field(default=Rollout(), description="How Pods are replaced whose template has changed.")
+    rollout: Rollout = Field(default=Rollout(), description="Settings for rolling updates.")
     primaries: Annotated[Mapping[int, int], PlainValidator(_primaries)] = Field(
         default={},
-        description="Which members are to have their shards' primary roles, shard → ordinal, as in "
-        '`{"0": 1}` for the Pod '
-        "`<instance>-s0-1`. `pulumi up` hands roles over that are elsewhere, once the member is in sync; between "
-        "two runs they move where a failover takes them.",
+        description='Map from shard to the ordinal of its primary, such as `{"0": 1}` for the Pod `<instance>-s0-1`. '
+        "`pulumi up` switches over to that member after it is in sync. A failover can move the role between runs.",
     )
     prefer_ordinal_zero: bool = Field(
         default=False,
-        description="The same for the ordinal 0 of all shards that `primaries` doesn't name: `pulumi up` takes roles "
-        "back after an incident. With `spreadPrimaries`, only where the spread is as good.",
+        description="Makes `pulumi up` switch over to ordinal 0 in every shard that `primaries` does not list, for "
+        "example after an incident. With `spreadPrimaries`, it only breaks ties.",
     )
     spread_primaries: bool = Field(
         default=False,
-        description="Whether primaries are spread over zones, and within that over nodes, so that the loss of one "
-        "takes as few of their votes as can be. `pulumi up` moves the fewest roles for it, at its very end, and so "
-        "also after an incident. Roles that `primaries` names are placed first.",
+        description="Spreads primaries across zones and then across nodes, so that one failure affects as few "
+        "primaries as possible. Every `pulumi up` ends with the fewest switchovers that restore the spread. Entries "
+        "in `primaries` take precedence.",
     )
     takeover: Annotated[Takeover | None, BeforeValidator(_takeover)] = Field(
         default=None,
-        description="What becomes of shards whose primaries are gone while no majority of the primaries is left to "
-        "elect others, or whose replicas were without them for too long to be elected (a restart counts as that). "
-        "Without it, or with `never`, a person decides. `{afterSeconds: N}`: after that time the best "
-        "copies take over without an election. What only the others had is lost then, and if they live on behind a "
-        "cut network, so is what they take meanwhile.",
+        description="Policy for a shard that cannot elect a new primary, because most primaries are lost or because "
+        "its replicas were disconnected for too long or have restarted. If omitted or `never`, recovery is manual. "
+        "With `{afterSeconds: N}`, the best replicas take over without an election after N seconds. Writes that only "
+        "the missing members had are lost, as are writes that they accept if they are only partitioned.",
     )
 
     @model_validator(mode="after")
@@ -453,13 +450,13 @@ class Placed(Model):
     """Where an instance lives: what a program says of it beside its settings."""
 
     namespace: Annotated[Text, PlainValidator(_namespace)] = Field(
-        default="valkey", description="The namespace, which has to exist when the instance is created."
+        default="valkey", description="Namespace of the instance. It must exist when the instance is created."
     )
     connection: Annotated[Way | None, PlainValidator(_connection)] = Field(
         default=None,
-        description="How to reach Kubernetes. Without it, as the Kubernetes provider that the component is given does, "
-        "and without one, as `kubernetes:kubeconfig` and `kubernetes:context` of the stack config say, or else through "
-        "the current context of the ambient kubeconfig.",
+        description="Connection to Kubernetes. Defaults to that of the component's Kubernetes provider, then to "
+        "`kubernetes:kubeconfig` and `kubernetes:context` in the stack config, then to the current context of the "
+        "default kubeconfig.",
     )
 
 

@@ -49,11 +49,13 @@ Ordinal = Annotated[int, PlainValidator(_ordinal)]
 class AutomaticFailover(Model):
     """Whether the agents fail over by themselves, with a Lease of Kubernetes as arbiter."""
 
-    enabled: bool = Field(default=True, description="Whether they do. A single member has nobody to fail over to.")
+    enabled: bool = Field(
+        default=True, description="Whether the agents fail over automatically. Failover requires at least one replica."
+    )
     lease_duration_s: Annotated[int, between(5, 60, "must be 5 to 60 seconds")] = Field(
         default=10,
-        description="For how long a primary may write without having renewed its Lease, in seconds, 5 to 60. When it "
-        "is lost, another one takes writes that much later, and about two seconds more.",
+        description="Seconds for which a primary may accept writes without renewing its Lease, 5 to 60. After the "
+        "primary is lost, writes resume after this duration plus about two seconds.",
     )
 
 
@@ -61,10 +63,10 @@ class Handover(Model):
     """One planned handover of the primary's role."""
 
     to: Annotated[int | str, PlainValidator(_to)] = Field(
-        default="any", description="The ordinal of the member that is to have the role, or `any` replica in sync."
+        default="any", description="Ordinal of the new primary, or `any` for any in-sync replica."
     )
     token: Text253 = Field(
-        description="Any text. `pulumi up` hands over once for each new one: the date of the day will do."
+        description="Arbitrary string, such as a date. `pulumi up` performs one switchover for each new value."
     )
 
 
@@ -73,21 +75,21 @@ class DatasetSettings(InstanceSettings):
 
     primary: Ordinal | None = Field(
         default=None,
-        description="The ordinal of the member that is to be the primary. `pulumi up` hands the role over to it, once "
-        "it is in sync; between two runs it moves where a failover takes it.",
+        description="Ordinal of the desired primary. `pulumi up` switches over to that member after it is in sync. A "
+        "failover can move the role between runs.",
     )
     handover: Annotated[Handover | None, BeforeValidator(_handover)] = Field(
-        default=None, description="Hands the primary's role over once, for each new `token`. Either this or `primary`."
+        default=None, description="Requests one switchover for each new `token`. Mutually exclusive with `primary`."
     )
     min_replicas_to_write: Annotated[int, between(0, MAX_REPLICAS, f"must be 0 to {MAX_REPLICAS}")] | None = Field(
         default=None,
-        description="How many replicas have to be in touch for the primary to take writes. Without it none; with "
-        "`automaticFailover` and 2 replicas or more, one.",
+        description="Number of connected replicas that the primary requires to accept writes. Defaults to 1 with "
+        "`automaticFailover` and two or more replicas, and to 0 otherwise.",
     )
     min_replicas_max_lag_s: Annotated[int, between(1, 3600, "must be 1 to 3600 seconds")] | None = Field(
         default=None,
-        description="How long ago, in seconds, those replicas may have answered last. Without it 10; with "
-        "`automaticFailover` half of the Lease's duration at most.",
+        description="Maximum seconds since a replica's last acknowledgment for it to count as connected. Defaults to "
+        "10, or with `automaticFailover` to at most half the Lease duration.",
     )
 
 
@@ -95,13 +97,12 @@ class ReplicaSettings(DatasetSettings):
     """One dataset whose agents fail over by themselves, as a stack config declares it."""
 
     replicas: Annotated[int, between(0, MAX_REPLICAS, f"there are 0 to {MAX_REPLICAS} replicas")] = Field(
-        default=1, description=f"How many replicas beside the primary, 0 to {MAX_REPLICAS}."
+        default=1, description=f"Number of replicas in addition to the primary, 0 to {MAX_REPLICAS}."
     )
     automatic_failover: Annotated[AutomaticFailover, BeforeValidator(_automatic)] = Field(
         default=AutomaticFailover(),
-        description="Whether the agents fail over by themselves, `true`, `false`, or how: with a Lease of Kubernetes "
-        "as arbiter, whose holder is the primary and stops taking writes before it ends. Without it, the next "
-        "`pulumi up` promotes the best replica.",
+        description="Automatic failover through a Kubernetes Lease. The Lease holder is the primary, and stops "
+        "accepting writes before the Lease expires. With `false`, the next `pulumi up` promotes the best replica.",
     )
 
     @model_validator(mode="after")
@@ -123,10 +124,10 @@ class FailoverSettings(DatasetSettings):
 
     replicas: Annotated[int, between(0, MAX_REPLICAS, f"there are 0 to {MAX_REPLICAS} replicas")] = Field(
         default=2,
-        description=f"How many replicas beside the primary, 0 to {MAX_REPLICAS}. Without any, the Sentinels have "
-        "nobody to fail over to.",
+        description=f"Number of replicas in addition to the primary, 0 to {MAX_REPLICAS}. Failover requires at least "
+        "one.",
     )
-    sentinel: Sentinel = Field(default=Sentinel(), description="The Sentinels that watch it.")
+    sentinel: Sentinel = Field(default=Sentinel(), description="Sentinels that monitor the instance.")
 
     @model_validator(mode="after")
     def _consistent(self) -> Self:

@@ -62,21 +62,22 @@ class Toleration(Model):
     """A taint of nodes that doesn't keep Pods away."""
 
     key: Annotated[str, AfterValidator(_taint_key)] | None = Field(
-        default=None, description="Key of the taint. Without it every taint is meant, which takes `operator: Exists`."
+        default=None,
+        description="Taint key. If omitted, the toleration matches all taints and requires `operator: Exists`.",
     )
     operator: Literal["Equal", "Exists"] = Field(
-        default="Equal", description="Whether the taint has to have this `value`, or may have any."
+        default="Equal", description="`Equal` matches taints with the given `value`; `Exists` matches any value."
     )
     value: Annotated[str, PlainValidator(_taint_value)] | None = Field(
-        default=None, description="Value of the taint, with `Equal`."
+        default=None, description="Taint value, for `operator: Equal`."
     )
     effect: Literal["NoSchedule", "PreferNoSchedule", "NoExecute"] | None = Field(
-        default=None, description="Effect of the taint. Without it, any."
+        default=None, description="Taint effect. If omitted, all effects match."
     )
     toleration_s: int | None = Field(
         default=None,
-        description="With `NoExecute`: how long a Pod stays on a node that gets the taint, in seconds. Without it, for "
-        "good.",
+        description="Seconds for which a Pod stays on a node after it gets a `NoExecute` taint. If omitted, the Pod "
+        "stays indefinitely.",
     )
 
     @model_validator(mode="after")
@@ -109,18 +110,18 @@ class Placement(Model):
 
     node_selector: Annotated[Mapping[str, str], PlainValidator(_node_selector)] | None = Field(
         default=None,
-        description="Labels that a node must have for the Pods to run there, label → value, as in `{disk: ssd}`.",
+        description="Labels that a node must have to run the Pods, such as `{disk: ssd}`.",
     )
     tolerations: Annotated[Sequence[Toleration], _list("[{key: dedicated, value: valkey}]")] | None = Field(
-        default=None, description="Taints of nodes that don't keep the Pods away. See *tolerations*."
+        default=None, description="Tolerations of the Pods. See *tolerations*."
     )
     priority_class_name: ObjectName | None = Field(
-        default=None, description="PriorityClass of the Pods. Without it, the cluster's default."
+        default=None, description="PriorityClass of the Pods. Defaults to the cluster's default class."
     )
     image_pull_secrets: PullSecrets | None = Field(
         default=None,
-        description="Names of Secrets in the Pods' namespace, by which nodes sign in to the registries of all images, "
-        "as in `[registry]`.",
+        description="Names of image pull Secrets in the Pods' namespace, such as `[registry]`. They apply to all "
+        "images.",
     )
 
 

@@ -39,7 +39,7 @@ class SentinelResources(Resources):
     runs: ClassVar[str] = "a Sentinel"
     least_memory: ClassVar[str] = "16Mi"
 
-    limits: Amounts = Field(default=Amounts(), description="What the container may use at most.")
+    limits: Amounts = Field(default=Amounts(), description="Resource limits of the container.")
 
 
 class SentinelSettings(Placement):
@@ -47,22 +47,21 @@ class SentinelSettings(Placement):
 
     replicas: Annotated[int, AfterValidator(sentinel_rules.count)] = Field(
         default=3,
-        description=f"How many Sentinels, an odd number from 3 to {MAX_SENTINELS}: a majority of them decides on a "
-        "failover.",
+        description=f"Number of Sentinels, an odd number from 3 to {MAX_SENTINELS}. A failover requires a majority.",
     )
     image: Image | None = Field(
-        default=None, description="Image of the Sentinels, with tag or digest. Without it, that of the servers."
+        default=None, description="Sentinel image, with a tag or digest. Defaults to the server image."
     )
     resources: SentinelResources = Field(
         default=SentinelResources(requests=Amounts(cpu="20m", memory="32Mi"), limits=Amounts(memory="64Mi")),
-        description="CPU and memory of each Sentinel, and as much again for the container that keeps its names. As "
-        "soon as it is written, only what is written holds.",
+        description="CPU and memory of each Sentinel, and separately of its name resolution sidecar. A value "
+        "replaces the whole default.",
     )
     persistence: Persistence | None = Field(
         default=None,
-        description="A volume for each Sentinel, for what it has voted for. Without a word, a small one where the "
-        "instance has `persistence`. With `null`, a Sentinel whose Pod is replaced comes back under its own id, and "
-        "learns the rest from the others. Fixed at creation.",
+        description="Volume on which each Sentinel stores its votes. Defaults to a small volume if the instance has "
+        "`persistence`. With `null`, a replaced Sentinel keeps its ID and relearns the remaining state from its "
+        "peers. Immutable.",
     )
 
 
@@ -70,10 +69,10 @@ class SentinelReference(Model):
     """A set of Sentinels that is there already, in the same namespace."""
 
     name: Annotated[str, AfterValidator(_set_name)] = Field(
-        description="The name that the set belongs to: of the instance that makes it, or of a `ValkeySentinel`."
+        description="Name of the instance or `ValkeySentinel` component that owns the Sentinels."
     )
     replicas: Annotated[int, AfterValidator(sentinel_rules.count)] = Field(
-        default=3, description="How many Sentinels it has."
+        default=3, description="Number of Sentinels in the referenced set."
     )
 
 
@@ -82,28 +81,31 @@ class Sentinel(SentinelSettings):
 
     quorum: Annotated[int, between(1, MAX_SENTINELS, f"must be 1 to {MAX_SENTINELS}")] | None = Field(
         default=None,
-        description="How many Sentinels have to call the primary down. Without it, a majority. A majority of all has "
-        "to vote for a failover in any case.",
+        description="Number of Sentinels that must agree that the primary is down. Defaults to a majority. The "
+        "failover itself always requires the votes of a majority.",
     )
     allow_small_quorum: bool = Field(
-        default=False, description="Allows a quorum of less than a majority: what few can't reach is then failed over."
+        default=False,
+        description="Allows a quorum below a majority. A minority of Sentinels that cannot reach the primary can "
+        "then trigger a failover.",
     )
     down_after_ms: Annotated[int, between(500, 600_000, "must be 500 to 600000 milliseconds")] = Field(
         default=_DEFAULTS.down_after_ms,
-        description="For how long a server doesn't answer until a Sentinel calls it down, in milliseconds.",
+        description="Milliseconds for which a server must be unresponsive before a Sentinel marks it as down.",
     )
     failover_timeout_ms: Annotated[int, between(1000, 3_600_000, "must be 1000 to 3600000 milliseconds")] = Field(
         default=_DEFAULTS.failover_timeout_ms,
-        description="How long each part of a failover may take, and half of how long the next attempt waits, in "
-        "milliseconds.",
+        description="Time limit in milliseconds for each phase of a failover. A failed attempt is retried after "
+        "twice this time.",
     )
     parallel_syncs: Annotated[int, between(1, 5, "must be 1 to 5")] = Field(
-        default=_DEFAULTS.parallel_syncs, description="How many replicas turn to a new primary at a time."
+        default=_DEFAULTS.parallel_syncs,
+        description="Number of replicas that are reconfigured to follow a new primary at a time.",
     )
     reference: SentinelReference | None = Field(
         default=None,
-        description="A set that is there already, instead of one of the instance's own. What concerns its Pods is said "
-        "where it is declared.",
+        description="Uses an existing set of Sentinels instead of creating one. The owner of the set configures its "
+        "Pods.",
     )
 
     @model_validator(mode="after")
@@ -131,10 +133,12 @@ class SentinelArgs(SentinelSettings, Placed):
 
     version: Version | None = Field(
         default=None,
-        description=f'Version line or release, instead of an `image`. Without both: `"{DEFAULT_LINE}"`.',
+        description="Minor version or release, as an alternative to `image`. If both are omitted, defaults to "
+        f'`"{DEFAULT_LINE}"`.',
     )
     tls: Tls | None = Field(
-        default=None, description="TLS, as all instances have it that they watch: one authority signs for all."
+        default=None,
+        description="TLS settings. The Sentinels and all instances that they monitor must use the same CA.",
     )
 
     @model_validator(mode="after")

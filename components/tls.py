@@ -45,9 +45,9 @@ class Tls(Model):
     """TLS on every connection: those of clients, of replicas, among the nodes of a cluster, and to Sentinels."""
 
     secret_name: ObjectName = Field(
-        description=f"Name of a Secret in the instance's namespace with `{CERTIFICATE}`, `{KEY}` and `{AUTHORITY}`, as "
-        "cert-manager writes it. The certificate is for server and client authentication, and speaks for the names of "
-        "the Pods and Services. When it is renewed, running servers load it."
+        description=f"Name of a Secret in the instance's namespace with `{CERTIFICATE}`, `{KEY}` and `{AUTHORITY}`, "
+        "as created by cert-manager. The certificate must allow server and client authentication, and cover the DNS "
+        "names of the Pods and Services. Running servers reload a renewed certificate."
     )
 
 

@@ -1,7 +1,7 @@
-"""Writes the tables of docs/reference/stack-config.md from the models that read the stack config.
+"""Generator of the tables in docs/reference/stack-config.md, from the models that parse the stack config.
 
-`python docs/reference/generate.py` writes them anew, each between its marks; a test says whether they are in step. What
-stands around them is written by hand.
+Run `python docs/reference/generate.py` after changing a model; a test fails if the page is out of date. Only the text
+between `<!-- begin NAME -->` and `<!-- end -->` markers is generated. The rest of the page is written by hand.
 """
 
 from __future__ import annotations
@@ -54,12 +54,12 @@ _MARKED = re.compile(r"(<!-- begin ([a-z-]+) -->\n).*?(<!-- end -->)", re.DOTALL
 
 
 def page(text: str) -> str:
-    """The page with what stands between its marks written anew. Raises KeyError for a mark that stands for nothing."""
+    """Return `text` with every marked section regenerated. Raises KeyError for a marker that is not in `PARTS`."""
     return _MARKED.sub(lambda found: "".join([found[1], *(f"{line}\n" for line in PARTS[found[2]]()), found[3]]), text)
 
 
 def table(rows: Iterable[tuple[str, ...]]) -> Iterator[str]:
-    """A table whose first row is its head."""
+    """Yield the lines of a Markdown table. The first row is the header."""
     for number, row in enumerate(rows):
         yield f"| {' | '.join(row)} |"
         if number == 0:
@@ -67,14 +67,14 @@ def table(rows: Iterable[tuple[str, ...]]) -> Iterator[str]:
 
 
 def keys(model: type[BaseModel]) -> Iterator[str]:
-    """The keys of a model, as a stack config has them."""
+    """Return the table of a model's keys, spelled as in a stack config."""
     return _keys_of(_placement_last(model.model_fields.items()))
 
 
 def common() -> Iterator[str]:
-    """The keys that instances of all architectures have."""
+    """Return the table of the keys that all topologies share."""
     cluster = INSTANCES["cluster"].model_fields
-    # Each architecture's own field takes one word; an instance may have any of them.
+    # Each topology's model accepts only its own name, but the table lists all of them.
     which = copy(cluster["architecture"])
     which.annotation = typing.cast("type[Any]", typing.Literal[tuple(INSTANCES)])
     names = [*InstanceSettings.model_fields, "protect"]
@@ -82,32 +82,32 @@ def common() -> Iterator[str]:
 
 
 def _placement_last(fields: Iterable[tuple[str, FieldInfo]]) -> list[tuple[str, FieldInfo]]:
-    """What an instance is comes before where it runs."""
+    """Sort the scheduling keys after all others."""
     return sorted(fields, key=lambda item: item[0] in Placement.model_fields)
 
 
 def own_keys(architecture: str) -> Iterator[str]:
-    """The keys that instances of one architecture have beside those."""
+    """Return the table of the keys that are specific to one topology."""
     known = {"architecture", *InstanceSettings.model_fields, "protect"}
     fields = INSTANCES[architecture].model_fields.items()
-    # How many there are comes before everything else.
+    # List the size keys first.
     first = sorted(fields, key=lambda item: item[0] not in ("shards", "replicas"))
     return _keys_of((name, field) for name, field in first if name not in known)
 
 
 def _keys_of(fields: Iterable[tuple[str, FieldInfo]]) -> Iterator[str]:
     rows = [(f"`{f.alias}`", type_of(f.annotation), default_of(f), str(f.description)) for _, f in fields]
-    return table([("key", "type", "default", ""), *rows])
+    return table([("Key", "Type", "Default", "Description"), *rows])
 
 
 def arguments() -> Iterator[str]:
-    """What a component's arguments have beside those of an instance."""
+    """Return the table of the component arguments that are not instance keys."""
     rows = [(f"`{name}`", default_of(field), str(field.description)) for name, field in Placed.model_fields.items()]
-    return table([("argument", "default", ""), *rows])
+    return table([("Argument", "Default", "Description"), *rows])
 
 
 def type_of(annotation: Any) -> str:
-    """The type in a reader's words."""
+    """Return the YAML type name for a Python type annotation."""
     origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
     if origin is typing.Annotated:
         return type_of(arguments[0])
@@ -117,13 +117,11 @@ def type_of(annotation: Any) -> str:
         return " or ".join(f"`{value}`" for value in arguments)
     if origin is Sequence:
         return "list"
-    return {str: "text", int: "number", bool: "true or false", AutomaticFailover: "true, false or mapping"}.get(
-        annotation, "mapping"
-    )
+    return {str: "string", int: "integer", bool: "boolean", AutomaticFailover: "boolean or map"}.get(annotation, "map")
 
 
 def default_of(field: FieldInfo) -> str:
-    """The default in a reader's words; "" where without the key there is nothing."""
+    """Return a field's default as Markdown, or an empty string if it is `None` or empty."""
     value = field.get_default(call_default_factory=True)
     if value is PydanticUndefined:
         return "*required*"
@@ -132,7 +130,7 @@ def default_of(field: FieldInfo) -> str:
 
 
 def written(model: BaseModel) -> str:
-    """A model as it would stand in a stack config, on one line."""
+    """Return `model` as a one-line YAML flow map."""
     given = ((field.alias, getattr(model, name)) for name, field in type(model).model_fields.items())
     texts = [(key, written(value) if isinstance(value, BaseModel) else value) for key, value in given]
     return "{" + ", ".join(f"{key}: {_word(text)}" for key, text in texts if text not in (None, "{}")) + "}"
@@ -143,74 +141,85 @@ def _word(value: object) -> str:
 
 
 def defaults() -> Iterator[str]:
-    """Where a setting's default isn't the server's."""
+    """Return the table of the settings whose default differs from the server's."""
     lowest, highest = NODE_TIMEOUT_RANGE
-    share = f"{SHARE_IN_MEMORY} % of the memory limit, {SHARE_PERSISTENT} % with persistence"
+    share = f"{SHARE_IN_MEMORY}% of the memory limit, or {SHARE_PERSISTENT}% with `persistence`"
     return table(
         [
-            ("setting", "default here", "why"),
+            ("Setting", "Default", "Reason"),
             (
                 "`cluster-node-timeout`",
                 str(NODE_TIMEOUT_MS),
-                f"a shard gets its new primary in seconds; {lowest} to {highest} ms are accepted",
+                f"A shard fails over within seconds. The accepted range is {lowest} to {highest} ms.",
             ),
             (
                 "`cluster-require-full-coverage`",
                 "no",
-                "a shard that is lost takes its own slots away from clients, not all others too",
+                "Losing a shard makes only its own slots unavailable.",
             ),
             (
                 "`maxmemory`",
                 share,
-                "the rest is for copies of pages while a child writes the dataset, and for buffers",
+                "The remainder is for buffers, and for copy-on-write pages during a fork.",
             ),
             (
                 "`client-output-buffer-limit`",
-                "for `replica`: half of what `maxmemory` leaves free",
-                "a replica that is lost is written to for a minute, and must not cost the primary its memory",
+                "For the `replica` class, half of the memory that `maxmemory` leaves free",
+                "The primary buffers writes for a lost replica for a minute, and must not run out of memory.",
             ),
             (
                 "`slot-migration-max-failover-repl-bytes`",
-                "8mb in clusters from 9.0 on",
-                "under heavy writes slots would hardly ever be handed over with less",
+                "8mb, in clusters on Valkey 9.0 and later",
+                "With a lower value, slot migrations rarely complete under heavy writes.",
             ),
-            ("`appendonly`", "yes with persistence, else no", "with a volume at most the last second is lost"),
-            ("`tls-auth-clients`", "no, with `tls`", "there is a password, and few applications have a certificate"),
-            ("`save`", '""', "snapshots beside the append-only file would only cost memory and time"),
+            (
+                "`appendonly`",
+                "yes with `persistence`, otherwise no",
+                "A crash loses only the last one or two seconds of writes.",
+            ),
+            (
+                "`tls-auth-clients`",
+                "no, with `tls`",
+                "Clients authenticate with a password, and few have a certificate.",
+            ),
+            ("`save`", '""', "RDB snapshots in addition to the AOF would only cost memory and time."),
         ]
     )
 
 
 def owned() -> Iterator[str]:
-    """The settings that a stack config may not set."""
-    return table([("setting", "because"), *((f"`{pattern}`", why) for pattern, why in owned_table())])
+    """Return the table of the settings that a stack config may not set."""
+    return table([("Setting", "Reason"), *((f"`{pattern}`", why) for pattern, why in owned_table())])
 
 
 def owned_without_cluster() -> Iterator[str]:
-    """What is owned beside that where the servers don't run in cluster mode."""
-    return table([("setting", "because"), *((f"`{pattern}`", why) for pattern, why in owned_by_datasets())])
+    """Return the table of the settings that are additionally reserved in the `replica` and `failover` topologies."""
+    return table([("Setting", "Reason"), *((f"`{pattern}`", why) for pattern, why in owned_by_datasets())])
 
 
 def needs_start() -> Iterator[str]:
-    """The settings that a stack config may set and no running server takes, with the lines where that is so."""
+    """Return the table of the settings that require a restart, with the minor versions in which they do."""
     names = sorted(frozenset[str]().union(*START_ONLY.values()))
     offered = [name for name in names if not owned_reason(name) and "_" not in name and name not in WIRE_WORDS]
     lines = {name: [line for line in sorted(START_ONLY) if name in START_ONLY[line]] for name in offered}
-    return table([("setting", "in"), *((f"`{name}`", ", ".join(found)) for name, found in lines.items())])
+    return table([("Setting", "Versions"), *((f"`{name}`", ", ".join(found)) for name, found in lines.items())])
 
 
 def started_with() -> Iterator[str]:
-    """What a server reads when the stack config says nothing."""
-    for what, args in (("A server of a cluster", ClusterArgs()), ("A server of `replica`", ReplicaArgs(replicas=2))):
+    """Yield the default configuration files of a server."""
+    for what, args in (
+        ("Topology `cluster`", ClusterArgs()),
+        ("Topology `replica` with two replicas", ReplicaArgs(replicas=2)),
+    ):
         texts = {"valkey.conf": base_file(args), "live.conf": live_file(args)}
         for name, text in texts.items():
             yield from (f"{what}, `{name}`:", "", "```", *text.splitlines(), "```", "")
 
 
 def versions() -> Iterator[str]:
-    """The versions that are known."""
+    """Return the table of the supported versions."""
     rows = [(f'`"{line}"`', f"`{image_of(line)}`", str(len(SETTINGS[line]))) for line in sorted(RELEASES, reverse=True)]
-    return table([("`version`", "image", "settings that it has"), *rows])
+    return table([("`version`", "Image", "Number of settings"), *rows])
 
 
 PARTS: dict[str, Callable[[], Iterator[str]]] = {

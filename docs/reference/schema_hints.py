@@ -1,7 +1,8 @@
-"""What a JSON schema of the stack config says beside the models: an example of each key, and rules in a schema's words.
+"""Parts of the stack config's JSON schema that cannot be derived from the models: examples and validation rules.
 
-A validator's rule is a function, an editor's a pattern. Each pattern here is at most as strict as its validator: an
-editor may miss a mistake, and never objects to what the program takes. A key without an example fails a test.
+The models validate with functions, which this module approximates with JSON schema keywords. A rule here must never be
+stricter than its validator: an editor may miss a mistake, but must accept every valid config. A test fails if a key has
+no example.
 """
 
 from __future__ import annotations
@@ -20,10 +21,10 @@ DIGEST = "sha256:" + "0" * 64
 Schema = dict[str, Any]
 
 _QUANTITY = r"^(\d+(\.\d*)?|\.\d+)([eE][+-]?\d+|Ki|Mi|Gi|Ti|Pi|Ei|n|u|m|k|M|G|T|P|E)?$"
-#: A number alone has seven digits at least: below a mebibyte the unit has been forgotten.
+#: A number without a unit needs at least seven digits; a smaller one most likely lacks its unit.
 _BYTES = r"^((\d+(\.\d*)?|\.\d+)([eE][+-]?\d+|Ki|Mi|Gi|Ti|Pi|Ei|k|M|G|T|P|E)|\d{7,}(\.\d*)?)$"
 _OBJECT_NAME: Schema = {"type": "string", "maxLength": 253, "pattern": r"^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$"}
-#: A tag, or a digest, or both: no reference that means another image tomorrow.
+#: An image reference must end in a tag or a digest.
 _PINNED = r"(:\w[\w.-]{0,127}|@sha256:[0-9a-f]{64})$"
 _TOO_OLD = r":v?[0-7]\.\d+(\.\d+)?(-[\w.-]+)?$"
 
@@ -33,7 +34,7 @@ _CPU: Schema = {
 _MEMORY: Schema = {"anyOf": [{"type": "string", "pattern": _BYTES}, {"type": "integer", "minimum": 2**20}]}
 _SLOT = r"\s*0*(\d{1,4}|1[0-5]\d{3}|16[0-2]\d\d|163[0-7]\d|1638[0-3])\s*"
 _RANGE = f"{_SLOT}(-{_SLOT})?"
-#: A shard may also have none.
+#: A shard may own no slots.
 _RANGES = rf"^({_RANGE}(,{_RANGE})*|\s*)$"
 
 _QUALIFIED = r"[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?"
@@ -41,7 +42,7 @@ _LABEL_KEY = rf"^([a-z0-9]([a-z0-9.-]*[a-z0-9])?/)?{_QUALIFIED}$"
 _LABEL_VALUE: Schema = {"type": "string", "pattern": rf"^({_QUALIFIED})?$"}
 _NODE_SELECTOR: Schema = {
     "type": "object",
-    # `null` takes a default's label away.
+    # `null` removes a label that `valkey:defaults` sets.
     "patternProperties": {_LABEL_KEY: {**_LABEL_VALUE, "type": ["string", "null"]}},
     "additionalProperties": False,
 }
@@ -50,7 +51,7 @@ _PULL_SECRETS: Schema = {"type": "array", "items": _OBJECT_NAME, "uniqueItems": 
 _DNS_LABEL: Schema = {"pattern": r"^[a-z]([a-z0-9-]*[a-z0-9])?$"}
 INSTANCE_NAME: Schema = {"maxLength": MAX_INSTANCE_NAME, **_DNS_LABEL}
 
-#: `<model>.<field>` → what replaces the schema that follows from the field's type.
+#: `<model>.<field>` → the schema to use instead of the one derived from the field's type.
 SCHEMAS: Mapping[str, Schema] = {
     "Amounts.cpu": _CPU,
     "Amounts.memory": _MEMORY,
@@ -60,7 +61,7 @@ SCHEMAS: Mapping[str, Schema] = {
     "Tls.secret_name": _OBJECT_NAME,
     "SecretKey.key": {"type": "string", "maxLength": 253, "pattern": r"^[-._a-zA-Z0-9]+$"},
     "Instance.image": {"type": "string", "allOf": [{"pattern": _PINNED}, {"not": {"pattern": _TOO_OLD}}]},
-    # What is known for editors to propose, and any other release of the lines.
+    # The enum gives editors completions; the pattern accepts any other release of a supported minor version.
     "Instance.version": {
         "anyOf": [
             {"enum": sorted({*RELEASES, *RELEASES.values()}, reverse=True)},
@@ -124,13 +125,13 @@ SCHEMAS: Mapping[str, Schema] = {
     "Kubernetes.kubeconfig": {
         "anyOf": [
             {"type": "string", "pattern": r"\S"},
-            # As `pulumi config set --secret --path` writes it.
+            # The format that `pulumi config set --secret --path` writes.
             {"type": "object", "patternProperties": {"^secure$": {"type": "string"}}, "additionalProperties": False},
         ],
     },
 }
 
-#: `<model>.<field>` → what may be written in the place of a mapping.
+#: `<model>.<field>` → the schema of the shorthand that may replace the field's map.
 WORDS_FOR_MAPPINGS: Mapping[str, Schema] = {
     "Instance.takeover": {"const": "never"},
     "Instance.automatic_failover": {"type": "boolean"},
@@ -138,17 +139,17 @@ WORDS_FOR_MAPPINGS: Mapping[str, Schema] = {
 
 _PAIRS = r"([1-9]\d{0,8} \d{1,9})"
 _BUFFERS = r"((normal|replica|pubsub) \d+([bB]|[kKmMgG][bB]?)? \d+([bB]|[kKmMgG][bB]?)? \d+)"
-#: Settings of the server with a grammar of their own → the pattern of an entry, of which there may be several.
+#: Server setting with several entries → the pattern of one entry.
 GRAMMARS: Mapping[str, str] = {
     "save": _PAIRS,
     "client-output-buffer-limit": _BUFFERS,
     "latency-tracking-info-percentiles": r"(100|\d{1,2}(\.\d+)?)",
 }
-#: Settings of one word with a grammar of their own → its pattern.
+#: Server setting with a single structured value → the pattern of that value.
 WORDS: Mapping[str, str] = {"notify-keyspace-events": r"^[Ag$lshzxeKEtmdn]*$"}
-#: Settings of which less is accepted here than by the server → lowest, highest.
+#: Server setting whose accepted range is narrower than the server's → (minimum, maximum).
 NARROWER: Mapping[str, tuple[int, int]] = {"cluster-node-timeout": NODE_TIMEOUT_MS}
-#: Defaults of the settings that take effect only at a server's start, which the table of servers doesn't have.
+#: Defaults of the settings that require a restart, which `server_settings.DEFAULTS` does not include.
 START_DEFAULTS: Mapping[str, str] = {
     "always-show-logo": "no",
     "cluster-databases": "1",
@@ -162,7 +163,7 @@ START_DEFAULTS: Mapping[str, str] = {
     "tcp-backlog": "511",
 }
 
-#: `<model>.<field>` → a value that a person may well write there.
+#: `<model>.<field>` → a typical value.
 EXAMPLES: Mapping[str, Any] = {
     "StackConfig.kubernetes": {"context": "prod-cluster", "namespace": "valkey"},
     "StackConfig.defaults": {"version": DEFAULT_LINE, "replicas": 2},
@@ -260,9 +261,9 @@ EXAMPLES: Mapping[str, Any] = {
 
 _NULL: Schema = {"type": "null"}
 _WITH_REFERENCE: Schema = {"properties": {"reference": {"type": "object"}}, "required": ["reference"]}
-#: What a set of Sentinels says of its own Pods.
+#: Keys that configure Sentinel Pods, and therefore conflict with `reference`.
 _OF_SENTINEL_PODS = [str(field.alias) for field in SentinelSettings.model_fields.values()]
-#: Rules of an instance that concern several keys at once. Those that need arithmetic are the program's alone.
+#: Rules that involve several keys of an instance. Rules that need arithmetic are checked only by the program.
 INSTANCE_RULES: list[Schema] = [
     {
         "not": {
@@ -286,7 +287,7 @@ INSTANCE_RULES: list[Schema] = [
 
 _YES: Schema = {"anyOf": [{"const": True}, {"type": "string", "pattern": "^[yY][eE][sS]$"}]}
 _NOTHING: Schema = {"enum": ["", []]}
-#: Rules that hold for an instance alone, but not over defaults, which may say what it lacks.
+#: Rules that apply only without `valkey:defaults`, because the defaults could supply a missing key.
 LONE_INSTANCE_RULES: list[Schema] = [
     {
         "if": {"properties": {"shards": {"type": "integer", "maximum": 2}}, "required": ["shards"]},

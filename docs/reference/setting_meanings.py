@@ -1,6 +1,6 @@
-"""What each setting of the server does that a stack config may set, in a few words, and a value worth trying.
+"""Descriptions and example values of the Valkey settings that a stack config may set.
 
-Editors show both beside a key under `config`. A setting without a meaning fails a test.
+Editors show them for the keys under `config`, through the JSON schema. A test fails if a setting has no description.
 """
 
 from __future__ import annotations
@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-#: Former name → today's. Both mean the same, and the server takes either.
-_FORMER: Mapping[str, str] = {
+#: Legacy name → current name. The server accepts both.
+_ALIASES: Mapping[str, str] = {
     "aof_rewrite_cpulist": "aof-rewrite-cpulist",
     "bgsave_cpulist": "bgsave-cpulist",
     "bio_cpulist": "bio-cpulist",
@@ -25,225 +25,203 @@ _FORMER: Mapping[str, str] = {
 }
 
 _MEANINGS: Mapping[str, str] = {
-    "acl-pubsub-default": "Which Pub/Sub channels a new ACL user may use at first: all or none",
-    "acllog-max-len": "How many refused commands and failed logins `ACL LOG` remembers",
-    "active-defrag-cycle-max": "How much CPU defragmentation takes at most, in percent",
-    "active-defrag-cycle-min": "How much CPU defragmentation takes at least while it is at work, in percent",
-    "active-defrag-cycle-us": "How long defragmentation works at a stretch, in microseconds; commands wait meanwhile",
-    "active-defrag-ignore-bytes": "How much memory may be lost to fragmentation before anything is done, in bytes",
-    "active-defrag-max-scan-fields": (
-        "Up to how many elements a key is defragmented in one go; larger ones take several"
+    "acl-pubsub-default": "Default Pub/Sub channel permissions of new ACL users: all channels or none",
+    "acllog-max-len": (
+        "Maximum number of entries in `ACL LOG`, which records denied commands and failed authentications"
     ),
-    "active-defrag-threshold-lower": "How much fragmentation there has to be for defragmentation to start, in percent",
+    "active-defrag-cycle-max": "Maximum CPU share of active defragmentation, in percent",
+    "active-defrag-cycle-min": "Minimum CPU share of active defragmentation while it runs, in percent",
+    "active-defrag-cycle-us": "Duration of one defragmentation cycle, during which commands wait, in microseconds",
+    "active-defrag-ignore-bytes": "Fragmented memory below which defragmentation does not start, in bytes",
+    "active-defrag-max-scan-fields": "Maximum number of elements of a key that is defragmented in a single step",
+    "active-defrag-threshold-lower": "Fragmentation at which defragmentation starts, in percent",
     "active-defrag-threshold-upper": (
-        "At how much fragmentation as much CPU is taken as `active-defrag-cycle-max` allows, in percent"
+        "Fragmentation at which defragmentation uses `active-defrag-cycle-max`, in percent"
     ),
-    "active-expire-effort": "How eagerly expired keys are looked for, 1 to 10: more frees memory sooner and takes CPU",
-    "activedefrag": "Whether fragmented memory is put in order while the server runs",
+    "active-expire-effort": (
+        "Effort spent on removing expired keys, 1 to 10. Higher values free memory sooner and use more CPU"
+    ),
+    "activedefrag": "Whether the server defragments memory while it runs",
     "activerehashing": (
-        "Whether tables of keys that grew or shrank are rebuilt in the background too, not only by commands"
+        "Whether resized key tables are also rehashed in the background, rather than only during commands"
     ),
-    "always-show-logo": "Whether the log starts with the logo even where nobody watches it in a terminal",
-    "aof-load-truncated": "Whether a server starts from an append-only file whose end is missing, without that end",
-    "aof-rewrite-cpulist": "On which CPUs the append-only file is rewritten; empty for any",
-    "aof-rewrite-incremental-fsync": (
-        "Whether a rewritten append-only file reaches the disk every 4 MiB, not all at once"
-    ),
-    "aof-timestamp-enabled": (
-        "Whether the append-only file notes the time of writes, so that data can be restored as of then"
-    ),
-    "aof-use-rdb-preamble": "Whether a rewritten append-only file starts with a snapshot, which loads faster",
-    "appendfsync": "When the append-only file is forced to disk: after every write, every second, or by the kernel",
+    "always-show-logo": "Whether the startup log includes the logo when the output is not a terminal",
+    "aof-load-truncated": "Whether the server loads a truncated AOF, discarding the incomplete command at its end",
+    "aof-rewrite-cpulist": "CPUs for the AOF rewrite process; empty for any",
+    "aof-rewrite-incremental-fsync": "Whether an AOF rewrite calls fsync every 4 MiB instead of once at the end",
+    "aof-timestamp-enabled": "Whether the AOF records timestamps, for point-in-time recovery",
+    "aof-use-rdb-preamble": "Whether a rewritten AOF starts with an RDB snapshot, which loads faster",
+    "appendfsync": "When the AOF is synced to disk: after every write, every second, or when the kernel decides",
     "appendonly": (
-        "Whether every write is also logged to a file, from which a restarted server loads its data. Without a word, "
-        "where there is `persistence`"
+        "Whether writes are logged to the AOF, from which a restarted server loads its data. Enabled by default with "
+        "`persistence`"
     ),
-    "auto-aof-rewrite-min-size": "Up to which size the append-only file isn't rewritten by itself, in bytes",
-    "auto-aof-rewrite-percentage": (
-        "By how many percent the append-only file grows until it is rewritten by itself; 0 for never"
-    ),
-    "bgsave-cpulist": "On which CPUs snapshots are written; empty for any",
-    "bio-cpulist": "On which CPUs the threads for slow background work run; empty for any",
+    "auto-aof-rewrite-min-size": "Minimum AOF size for an automatic rewrite, in bytes",
+    "auto-aof-rewrite-percentage": "AOF growth that triggers an automatic rewrite, in percent; 0 disables it",
+    "bgsave-cpulist": "CPUs for the process that writes RDB snapshots; empty for any",
+    "bio-cpulist": "CPUs for the background I/O threads; empty for any",
     "busy-reply-threshold": (
-        "After how many milliseconds of a running script others are told BUSY; 0 has them wait for its end"
+        "Script run time after which other clients receive `BUSY`, in milliseconds; 0 makes them wait"
     ),
     "client-output-buffer-limit": (
-        "How much unread output costs a client its connection: for each kind of client a hard limit, a soft one, and "
-        "for how many seconds the soft one may be exceeded; 0 for no limit. Without a word, a replica's is half of the "
-        "memory that `maxmemory` leaves free"
+        "Output buffer size at which a client is disconnected. For each client class: a hard limit, a soft limit, and "
+        "the seconds for which the soft limit may be exceeded; 0 for no limit. The replica limit defaults to half of "
+        "the memory that `maxmemory` leaves free"
     ),
-    "client-query-buffer-limit": (
-        "How large the unprocessed part of what a client sent may get until it is disconnected, in bytes"
+    "client-query-buffer-limit": "Size of unprocessed input at which a client is disconnected, in bytes",
+    "cluster-allow-pubsubshard-when-down": "Whether sharded Pub/Sub continues while the cluster is down",
+    "cluster-allow-reads-when-down": "Whether a node serves reads of its own slots while the cluster is down",
+    "cluster-databases": "Number of databases in cluster mode; clients choose one with `SELECT`",
+    "cluster-link-sendbuf-limit": "Send buffer size at which a cluster bus link is closed, in bytes; 0 for no limit",
+    "cluster-manual-failover-timeout": (
+        "Time limit of a manual failover, during which writes are paused, in milliseconds"
     ),
-    "cluster-allow-pubsubshard-when-down": "Whether sharded Pub/Sub goes on while the cluster is down",
-    "cluster-allow-reads-when-down": "Whether servers still answer reads of their own slots while the cluster is down",
-    "cluster-databases": "How many databases a cluster has; clients choose one with `SELECT`",
-    "cluster-link-sendbuf-limit": (
-        "How much may wait to be sent to another server of the cluster until that link is dropped, in bytes; 0 for no "
-        "limit"
-    ),
-    "cluster-manual-failover-timeout": "How long a failover on demand may take, in milliseconds; writes wait meanwhile",
-    "cluster-node-timeout": "How long a server may be out of reach until it counts as failed, in milliseconds",
+    "cluster-node-timeout": "Time after which an unreachable node is considered failed, in milliseconds",
     "cluster-replica-validity-factor": (
-        "For how many times `cluster-node-timeout` a replica may have been without its primary and still take over; 0 "
-        "for any time"
+        "Maximum disconnection time of a replica that can still be promoted, as a multiple of `cluster-node-timeout`; "
+        "0 for no limit"
     ),
-    "cluster-require-full-coverage": "Whether all shards refuse requests as soon as some slot has no server",
-    "cluster-slot-migration-log-max-len": "How many finished migrations `CLUSTER GETSLOTMIGRATIONS` remembers",
-    "cluster-slot-stats-enabled": "Whether CPU time and traffic are counted by slot, for `CLUSTER SLOT-STATS`",
+    "cluster-require-full-coverage": "Whether all shards reject requests when any slot is not served",
+    "cluster-slot-migration-log-max-len": "Number of completed migrations that `CLUSTER GETSLOTMIGRATIONS` retains",
+    "cluster-slot-stats-enabled": "Whether CPU time and traffic are tracked per slot, for `CLUSTER SLOT-STATS`",
     "commandlog-execution-slower-than": (
-        "From how many microseconds on a command is logged as slow; 0 logs all of them, -1 none"
+        "Execution time above which a command is logged as slow, in microseconds; 0 logs all commands, -1 none"
     ),
-    "commandlog-large-reply-max-len": "How many commands with large replies the command log remembers",
-    "commandlog-large-request-max-len": "How many large requests the command log remembers",
-    "commandlog-reply-larger-than": "From how many bytes on a reply is logged as large; 0 logs all of them, -1 none",
+    "commandlog-large-reply-max-len": "Maximum number of large replies in the command log",
+    "commandlog-large-request-max-len": "Maximum number of large requests in the command log",
+    "commandlog-reply-larger-than": (
+        "Size above which a reply is logged as large, in bytes; 0 logs all replies, -1 none"
+    ),
     "commandlog-request-larger-than": (
-        "From how many bytes on a request is logged as large; 0 logs all of them, -1 none"
+        "Size above which a request is logged as large, in bytes; 0 logs all requests, -1 none"
     ),
-    "commandlog-slow-execution-max-len": "How many slow commands the command log remembers",
-    "crash-log-enabled": "Whether a crashing server logs what it was doing",
-    "crash-memcheck-enabled": "Whether a crashing server also tests its memory for faults",
-    "databases": "How many databases a server outside a cluster has; clients choose one with `SELECT`",
-    "disable-thp": "Whether the server does without the kernel's transparent huge pages, which cost it latency",
+    "commandlog-slow-execution-max-len": "Maximum number of slow commands in the command log",
+    "crash-log-enabled": "Whether the server logs a crash report",
+    "crash-memcheck-enabled": "Whether the crash report includes a memory test",
+    "databases": "Number of databases outside cluster mode; clients choose one with `SELECT`",
+    "disable-thp": "Whether the server disables transparent huge pages, which increase latency",
     "dual-channel-replication-enabled": (
-        "Whether a new replica gets snapshot and latest writes over two connections, and keeps those writes in its "
-        "own memory instead of the primary's"
+        "Whether a full sync sends the RDB and new writes over separate connections, so that the replica buffers those "
+        "writes instead of the primary"
     ),
-    "extended-redis-compatibility": "Whether the server calls itself Redis, for clients that insist on it",
-    "hash-max-listpack-entries": "Up to how many fields a hash is stored in the form that saves memory",
-    "hash-max-listpack-value": (
-        "Up to which length of its fields and values a hash is stored in the form that saves memory, in bytes"
+    "extended-redis-compatibility": "Whether the server identifies itself as Redis, for clients that require it",
+    "hash-max-listpack-entries": "Maximum number of fields of a hash in the compact listpack encoding",
+    "hash-max-listpack-value": "Maximum field or value length of a hash in the compact listpack encoding, in bytes",
+    "hash-seed": "String that keeps the `SCAN` order stable across restarts and failovers; empty for a random seed",
+    "hide-user-data-from-log": "Whether keys, values and user names are omitted from the log",
+    "hll-sparse-max-bytes": (
+        "Maximum size of a HyperLogLog in the sparse encoding, which trades CPU for memory, in bytes"
     ),
-    "hash-seed": (
-        "Any text that fixes the order in which `SCAN` returns keys, over restarts and failovers; empty for a random "
-        "one"
+    "hz": "Frequency of background tasks such as key expiration, 1 to 500 times per second",
+    "ignore-warnings": "Space-separated names of warnings that do not prevent the server from starting",
+    "io-threads": "Number of threads that read requests and write replies; 1 uses only the main thread",
+    "jemalloc-bg-thread": "Whether a jemalloc background thread returns freed memory to the operating system",
+    "latency-monitor-threshold": (
+        "Minimum duration of the events that `LATENCY` records, in milliseconds; 0 disables it"
     ),
-    "hide-user-data-from-log": "Whether keys, values and names of users are kept out of the log",
-    "hll-sparse-max-bytes": "Up to how many bytes a HyperLogLog is stored in the form that saves memory and takes CPU",
-    "hz": "How many times a second the server does its chores, such as removing expired keys; 1 to 500",
-    "ignore-warnings": "Names of warnings, separated by spaces, in spite of which a server starts",
-    "io-threads": "How many threads read requests and write replies; 1 leaves it to the main thread",
-    "jemalloc-bg-thread": "Whether a thread of its own gives freed memory back to the system",
-    "latency-monitor-threshold": "From how many milliseconds on `LATENCY` records what took so long; 0 for never",
-    "latency-tracking": "Whether latencies are counted for each command, for `LATENCY HISTOGRAM`",
-    "latency-tracking-info-percentiles": "Which percentiles of each command's latency `INFO latencystats` shows",
+    "latency-tracking": "Whether latency is tracked per command, for `LATENCY HISTOGRAM`",
+    "latency-tracking-info-percentiles": "Latency percentiles that `INFO latencystats` reports for each command",
     "lazyfree-lazy-eviction": "Whether the memory of evicted keys is freed in the background",
     "lazyfree-lazy-expire": "Whether the memory of expired keys is freed in the background",
     "lazyfree-lazy-server-del": "Whether the memory of values that a command replaces is freed in the background",
-    "lazyfree-lazy-user-del": "Whether `DEL` frees memory in the background, as `UNLINK` always does",
-    "lazyfree-lazy-user-flush": (
-        "Whether `FLUSHALL` and `FLUSHDB` free memory in the background when they say neither `SYNC` nor `ASYNC`"
-    ),
-    "lfu-decay-time": "After how many minutes a key's count of uses drops by one, for the `lfu` policies; 0 for never",
-    "lfu-log-factor": "How slowly a key's count of uses grows, for the `lfu` policies: slower tells busy keys apart",
-    "list-compress-depth": "How many blocks at either end of a list stay uncompressed; 0 leaves all of them so",
+    "lazyfree-lazy-user-del": "Whether `DEL` frees memory in the background, like `UNLINK`",
+    "lazyfree-lazy-user-flush": "Whether `FLUSHALL` and `FLUSHDB` default to `ASYNC`",
+    "lfu-decay-time": "Minutes after which a key's LFU counter is decremented; 0 disables decay",
+    "lfu-log-factor": "Growth factor of the LFU counter. Higher values distinguish frequently accessed keys better",
+    "list-compress-depth": "Number of uncompressed nodes at each end of a list; 0 disables compression",
     "list-max-listpack-size": (
-        "How many elements each block of a list holds, or how many bytes: -1 to -5 stand for 4, 8, 16, 32 and 64 KiB"
+        "Maximum number of elements per list node; -1 to -5 set a size of 4, 8, 16, 32 or 64 KiB instead"
     ),
-    "locale-collate": "By which locale texts are sorted and compared; empty for that of the container",
-    "log-format": "How lines of the log are written: for people, or for programs; 8.1 has no `json`",
-    "log-timestamp-format": "How the log writes the time",
-    "loglevel": "How much is logged, from `debug` for most to `nothing`",
-    "max-new-connections-per-cycle": "How many new connections are accepted in a row before commands have their turn",
-    "max-new-tls-connections-per-cycle": (
-        "How many new connections with TLS are accepted in a row before commands have their turn"
-    ),
-    "maxclients": "How many clients may be connected at once",
+    "locale-collate": "Locale for sorting and comparing strings; empty for the container's locale",
+    "log-format": "Format of log lines. Valkey 8.1 does not support `json`",
+    "log-timestamp-format": "Format of log timestamps",
+    "loglevel": "Log verbosity, from `debug` to `nothing`",
+    "max-new-connections-per-cycle": "Maximum number of connections accepted per event loop cycle",
+    "max-new-tls-connections-per-cycle": "Maximum number of TLS connections accepted per event loop cycle",
+    "maxclients": "Maximum number of connected clients",
     "maxmemory": (
-        "How much memory a server uses until `maxmemory-policy` applies, in bytes; 0 for no limit. Without a word, a "
-        "share of the memory limit"
+        "Memory use at which `maxmemory-policy` applies, in bytes; 0 for no limit. Defaults to a share of the memory "
+        "limit"
     ),
     "maxmemory-clients": (
-        "How much memory all connections together may take until the largest are closed, in bytes or percent of "
+        "Total client memory at which the largest clients are disconnected, in bytes or as a percentage of "
         "`maxmemory`; 0 for no limit"
     ),
-    "maxmemory-eviction-tenacity": (
-        "How long evicting keys may hold up commands, from 0 for hardly at all to 100 for as long as it takes"
-    ),
+    "maxmemory-eviction-tenacity": "How long eviction may delay commands, from 0 (minimal delay) to 100 (no limit)",
     "maxmemory-policy": (
-        "Which keys are evicted when `maxmemory` is reached: any (`allkeys-`), those that expire (`volatile-`), or "
-        "none, so that writes fail"
+        "Keys to evict at `maxmemory`: any (`allkeys-*`), those with an expiration time (`volatile-*`), or none, which "
+        "makes writes fail"
     ),
-    "maxmemory-samples": "Among how many keys the one to evict is chosen: more chooses better and takes CPU",
-    "min-replicas-max-lag": (
-        "How many seconds ago a replica may have been heard of last to count for `min-replicas-to-write`"
+    "maxmemory-samples": "Number of keys sampled per eviction. Higher values are more accurate and use more CPU",
+    "min-replicas-max-lag": "Maximum lag of a replica that counts toward `min-replicas-to-write`, in seconds",
+    "min-replicas-to-write": (
+        "Number of connected replicas that a primary requires to accept writes; 0 disables the check"
     ),
-    "min-replicas-to-write": "How many replicas have to keep up for a primary to take writes; 0 for none",
-    "mptcp": "Whether clients may use Multipath TCP, which spreads a connection over several network paths",
+    "mptcp": "Whether the server accepts Multipath TCP connections",
     "no-appendfsync-on-rewrite": (
-        "Whether the append-only file isn't forced to disk while a snapshot or a rewrite is written: quicker, and "
-        "more is lost in a crash"
+        "Whether AOF fsync is skipped during an RDB save or AOF rewrite. This reduces latency, but a crash loses more "
+        "writes"
     ),
     "notify-keyspace-events": (
-        "Which events of keys are published over Pub/Sub: a letter for each kind, and `K` to get them by key or `E` "
-        "by event; empty for none"
+        "Keyspace notifications to publish: one letter per event class, plus `K` for keyspace or `E` for keyevent "
+        "channels; empty for none"
     ),
-    "prefetch-batch-max-size": "For how many commands at once keys are fetched into the CPU's cache; 0 for none",
-    "proc-title-template": "What `ps` shows as the server's name",
-    "propagation-error-behavior": (
-        "Whether a server goes on or stops when a command from its primary or its append-only file fails"
-    ),
-    "proto-max-bulk-len": "How large a single key or value in a request may be, in bytes",
-    "rdb-save-incremental-fsync": "Whether a snapshot reaches the disk every 4 MiB, not all at once",
-    "rdb-version-check": "Whether snapshots of newer servers are refused or tried",
-    "rdbchecksum": "Whether snapshots carry a checksum, which reveals damage and takes some CPU",
-    "rdbcompression": "Whether strings in snapshots are compressed",
+    "prefetch-batch-max-size": "Maximum number of commands whose keys are prefetched into the CPU cache; 0 disables it",
+    "proc-title-template": "Template of the process title that `ps` shows",
+    "propagation-error-behavior": "Whether the server continues or exits when a command from its primary or AOF fails",
+    "proto-max-bulk-len": "Maximum size of a single key or value in a request, in bytes",
+    "rdb-save-incremental-fsync": "Whether an RDB save calls fsync every 4 MiB instead of once at the end",
+    "rdb-version-check": "Whether RDB data from newer server versions is rejected or loaded on a best-effort basis",
+    "rdbchecksum": "Whether RDB files include a checksum, which detects corruption at some CPU cost",
+    "rdbcompression": "Whether strings in RDB files are compressed",
     "repl-backlog-size": (
-        "How much of the latest writes is kept for replicas that were cut off, in bytes: they then needn't copy "
-        "everything anew"
+        "Size of the replication backlog, which lets a reconnecting replica avoid a full sync, in bytes"
     ),
-    "repl-disable-tcp-nodelay": "Whether replicas get writes in fewer and larger packets, and so a little later",
+    "repl-disable-tcp-nodelay": "Whether replication uses fewer, larger packets at the cost of latency",
     "repl-diskless-sync-max-replicas": (
-        "How many waiting replicas end the delay before data is copied to them. There is no delay here, so it has no "
-        "effect"
+        "Number of waiting replicas that ends the delay before a diskless sync. It has no effect here, because the "
+        "delay is 0"
     ),
-    "repl-mptcp": "Whether replicas use Multipath TCP to a primary that has `mptcp`",
-    "repl-ping-replica-period": "Every how many seconds a primary pings its replicas",
-    "repl-timeout": "After how many seconds of silence a primary and its replica give up their connection",
-    "replica-announced": "Whether Sentinels tell clients of a replica",
-    "replica-ignore-maxmemory": "Whether replicas evict nothing themselves and follow their primary",
-    "replica-lazy-flush": "Whether a replica that copies everything anew frees its old data in the background",
+    "repl-mptcp": "Whether replicas use Multipath TCP to connect to a primary that has `mptcp` enabled",
+    "repl-ping-replica-period": "Interval at which a primary pings its replicas, in seconds",
+    "repl-timeout": "Time after which an unresponsive replication link is closed, in seconds",
+    "replica-announced": "Whether Sentinel reports the replica to clients",
+    "replica-ignore-maxmemory": "Whether replicas leave eviction to their primary",
+    "replica-lazy-flush": "Whether a replica frees its old data in the background during a full sync",
     "replica-priority": (
-        "Which replica Sentinels promote first: the lowest number, and never 0. A cluster doesn't look at it"
+        "Promotion priority for Sentinel: the lowest value wins, and 0 is never promoted. Ignored in cluster mode"
     ),
-    "replica-serve-stale-data": "Whether a replica without its primary still answers, with data that may be old",
-    "sanitize-dump-payload": (
-        "Which snapshots and data of `RESTORE` are checked thoroughly before they are taken: all, none, or those of "
-        "clients"
-    ),
-    "save": "When a snapshot is written: after so many seconds with at least so many changes; empty for never",
-    "server-cpulist": "On which CPUs the main thread and the I/O threads run; empty for any",
-    "set-max-intset-entries": "Up to how many elements a set of whole numbers is stored in the form that saves memory",
-    "set-max-listpack-entries": "Up to how many elements any other set is stored in the form that saves memory",
-    "set-max-listpack-value": (
-        "Up to which length of its elements a set is stored in the form that saves memory, in bytes"
-    ),
-    "set-proc-title": "Whether `ps` shows the server as `proc-title-template` says",
+    "replica-serve-stale-data": "Whether a replica that is disconnected from its primary serves possibly stale data",
+    "sanitize-dump-payload": "Which RDB and `RESTORE` payloads are fully validated: all, none, or those from clients",
+    "save": "RDB snapshot schedule, as pairs of seconds and minimum number of changes; empty disables snapshots",
+    "server-cpulist": "CPUs for the main thread and the I/O threads; empty for any",
+    "set-max-intset-entries": "Maximum number of elements of an integer set in the compact intset encoding",
+    "set-max-listpack-entries": "Maximum number of elements of a set in the compact listpack encoding",
+    "set-max-listpack-value": "Maximum element length of a set in the compact listpack encoding, in bytes",
+    "set-proc-title": "Whether the server sets its process title from `proc-title-template`",
     "slot-migration-max-failover-repl-bytes": (
-        "How much of a migrating slot's data may still wait to be sent when writes are paused to hand it over, in bytes"
+        "Maximum unsent data of a slot migration at which writes are paused to transfer ownership, in bytes"
     ),
-    "socket-mark-id": "Mark on the server's connections, by which the kernel can route and filter; 0 for none",
-    "stop-writes-on-bgsave-error": "Whether writes are refused after a snapshot failed, until one succeeds",
-    "stream-node-max-bytes": "How large a block of a stream may be, in bytes; 0 for no limit",
-    "stream-node-max-entries": "How many entries a block of a stream may have; 0 for no limit",
-    "tcp-backlog": "How many new connections may wait to be accepted; the kernel's `somaxconn` may allow fewer",
-    "tcp-keepalive": "After how many seconds of silence a client is probed, to tell dead connections; 0 for never",
-    "timeout": "After how many seconds without a request a client is disconnected; 0 for never",
-    "tls-auth-clients": "Whether clients have to show a certificate of the same authority, may, or needn't",
-    "tls-ciphers": "Ciphers up to TLS 1.2, as OpenSSL names them",
-    "tls-ciphersuites": "Ciphers of TLS 1.3, as OpenSSL names them",
-    "tls-prefer-server-ciphers": "Whether the server's order of ciphers counts, not the client's",
-    "tls-protocols": "Which versions of TLS are spoken",
-    "tls-session-cache-size": "How many TLS sessions are kept for clients that come back; 0 for no limit",
-    "tls-session-cache-timeout": "For how many seconds a TLS session is kept",
-    "tls-session-caching": "Whether clients that come back may go on with their TLS session, which costs less",
+    "socket-mark-id": "Mark on the server's sockets, for kernel routing and filtering; 0 for none",
+    "stop-writes-on-bgsave-error": "Whether writes are rejected after a failed RDB save, until a save succeeds",
+    "stream-node-max-bytes": "Maximum size of a stream node, in bytes; 0 for no limit",
+    "stream-node-max-entries": "Maximum number of entries per stream node; 0 for no limit",
+    "tcp-backlog": "Maximum number of connections waiting to be accepted, capped by the kernel's `somaxconn`",
+    "tcp-keepalive": "Idle time after which TCP keepalive probes are sent, in seconds; 0 disables them",
+    "timeout": "Idle time after which a client is disconnected, in seconds; 0 disables it",
+    "tls-auth-clients": "Whether a client certificate from the same CA is required, optional, or not requested",
+    "tls-ciphers": "Ciphers for TLS 1.2 and earlier, in OpenSSL format",
+    "tls-ciphersuites": "Cipher suites for TLS 1.3, in OpenSSL format",
+    "tls-prefer-server-ciphers": "Whether the server's cipher order takes precedence over the client's",
+    "tls-protocols": "Enabled TLS versions",
+    "tls-session-cache-size": "Maximum number of cached TLS sessions; 0 for no limit",
+    "tls-session-cache-timeout": "Lifetime of a cached TLS session, in seconds",
+    "tls-session-caching": "Whether clients can resume TLS sessions, which makes reconnecting cheaper",
     "tracking-table-max-keys": (
-        "For how many keys a server remembers which clients cache them (`CLIENT TRACKING`); 0 for no limit"
+        "Maximum number of keys tracked for client-side caching (`CLIENT TRACKING`); 0 for no limit"
     ),
-    "zset-max-listpack-entries": "Up to how many elements a sorted set is stored in the form that saves memory",
-    "zset-max-listpack-value": (
-        "Up to which length of its elements a sorted set is stored in the form that saves memory, in bytes"
-    ),
+    "zset-max-listpack-entries": "Maximum number of elements of a sorted set in the compact listpack encoding",
+    "zset-max-listpack-value": "Maximum element length of a sorted set in the compact listpack encoding, in bytes",
 }
 
 _EXAMPLES: Mapping[str, Any] = {
@@ -301,13 +279,13 @@ _EXAMPLES: Mapping[str, Any] = {
     "tls-protocols": "TLSv1.3",
 }
 
-#: Setting → what it does.
+#: Setting → description.
 MEANINGS: Mapping[str, str] = {
     **_MEANINGS,
-    **{former: f"{_MEANINGS[name]}. Former name of `{name}`" for former, name in _FORMER.items()},
+    **{alias: f"{_MEANINGS[name]}. Legacy alias of `{name}`" for alias, name in _ALIASES.items()},
 }
-#: Setting → a value that a person may well write, where the default says little.
+#: Setting → a typical value, for settings whose default is not a useful example.
 SETTING_EXAMPLES: Mapping[str, Any] = {
     **_EXAMPLES,
-    **{former: _EXAMPLES[name] for former, name in _FORMER.items() if name in _EXAMPLES},
+    **{alias: _EXAMPLES[name] for alias, name in _ALIASES.items() if name in _EXAMPLES},
 }
