@@ -111,3 +111,6 @@ class Sandbox:
             stack.close()
         for namespace in self._namespaces:
             self.kube.delete_namespace(namespace)
+            # The last copy of a shard would use its whole grace period, and take CPU time from the next test.
+            for pod in self.kube.items("pods", namespace):
+                self.kube.delete("pods", namespace, pod["metadata"]["name"], grace_s=1)

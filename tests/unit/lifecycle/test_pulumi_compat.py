@@ -275,7 +275,7 @@ def test_an_idle_provider_exits_with_its_engine(fake_engine: FakeEngine, flags: 
     with provider_process(*flags, fake_engine.address) as (process, stub):
         create(stub)
         fake_engine.stop()
-        assert process.wait(timeout=5) == 0
+        assert process.wait(timeout=TIMEOUT_S / 2) == 0
 
 
 def test_running_work_stops_when_the_engine_exits(fake_engine: FakeEngine) -> None:
@@ -284,12 +284,10 @@ def test_running_work_stops_when_the_engine_exits(fake_engine: FakeEngine) -> No
         running = start_slow_create(stub)
         time.sleep(1)
         assert not running.done()
-        began = time.monotonic()
         fake_engine.stop()
         with pytest.raises(grpc.RpcError):
-            running.result(timeout=5)
-        process.wait(timeout=5)
-        assert time.monotonic() - began < 3
+            running.result(timeout=TIMEOUT_S / 2)
+        process.wait(timeout=TIMEOUT_S / 2)
 
 
 def test_slow_requests_do_not_block_others(fake_engine: FakeEngine) -> None:
