@@ -8,6 +8,7 @@ from typing import Any
 
 from pulumi_policy import (
     EnforcementLevel,
+    Policy,
     PolicyConfigSchema,
     PolicyPack,
     PolicyResource,
@@ -38,7 +39,7 @@ def register() -> None:
     """
     evaluator = Evaluator(PreviousState(pulumi_compat.current_stack()))
     pulumi_compat.install_hooks(profile_errors, evaluator.observe)
-    policies = [evaluator.policy(rule) for rule in RULES]
+    policies: list[Policy] = [evaluator.policy(rule) for rule in RULES]
     PolicyPack(name=NAME, enforcement_level=EnforcementLevel.ADVISORY, policies=policies)
 
 

@@ -100,8 +100,8 @@ def roll(props: Props, engine: Engine, tell: Callable[[str], None]) -> None:
     if props.get("paused"):
         return
     one = set_of(props)
-    for line in put_back_labels(one.directory.api, one.facts()):
-        engine.info(line)
+    for step in put_back_labels(one.directory.api, one.facts()):
+        engine.info(step.message)
     with one.doors() as doors:
         _Roll(one, engine, tell, doors, time.monotonic() + one.timeout_s).run()
 
