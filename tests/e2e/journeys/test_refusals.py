@@ -140,9 +140,12 @@ def test_replacing_the_dynamic_resources_deletes_nothing(deployment: Deployment[
     assert list(result.changes().values()).count("delete-replaced") == len(urns) > 0
 
 
-def test_data_loss_is_accepted_with_consent(deployment: Deployment[Cluster]) -> None:
+def test_data_loss_is_accepted_with_consent_and_reported(deployment: Deployment[Cluster]) -> None:
     (cluster,), before = deployment.each, deployment.pod_uids()
-    deployment.apply(restart="now", allowDataLoss=True)
+    deployment.change(restart="now", allowDataLoss=True)
+    # With these flags the engine passes extra arguments to the provider process, which must still report progress.
+    result = deployment.stack.up("--logflow", "-v=9", "--logtostderr")
+    assert any(mark.text.startswith("say Topology") and "s0-0" in mark.text for mark in result.log.marks)
     cluster.ready()
     assert set(deployment.pod_uids().values()).isdisjoint(before.values())
     assert cluster.client.count(INSTANCE) == 0
