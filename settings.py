@@ -16,17 +16,23 @@ from typing import Annotated, Any, Literal, cast
 import pulumi
 from pydantic import AfterValidator, Field, ValidationError
 
-from components.architectures import OF_ONE_INSTANCE, AnyInstance, Instance, InstanceArgs, placed, with_defaults
-from components.args import Model
+from components.args.defaults import (
+    OF_ONE_INSTANCE,
+    AnyInstance,
+    Instance,
+    InstanceArgs,
+    is_default,
+    placed,
+    with_defaults,
+)
+from components.args.references import referred, sentinel_problems, watched_by
+from components.args.rules import secret_problem
+from components.args.validation import Model, Problem, fail, in_order, refuse, render_path, tell, unknown_key
+from components.args.validation import Path as KeyPath
 from components.names import collisions, instance_name_problem, namespace_problem
-from components.overlay import is_default
-from components.problems import Path as KeyPath
-from components.problems import Problem, fail, in_order, refuse, render_path, tell, unknown_key
-from components.rules import secret_problem
-from components.sentinel_sharing import referred, sentinel_problems, watched_by
 from valkeyctl.kube.kubeconfig import is_contents
-from valkeyctl.lifecycle import Connection
-from valkeyctl.lifecycle.pulumi_compat import EXIT_ERROR_LOGGED, read_stack_config
+from valkeyctl.providers import Connection
+from valkeyctl.providers.pulumi_compat import EXIT_ERROR_LOGGED, read_stack_config
 
 PROJECT = "valkey"
 

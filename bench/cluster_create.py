@@ -16,9 +16,9 @@ from bench.record import argument_parser, parse_shapes, print_sample, save
 from bench.servers import Probe
 from bench.table import Row, report
 from tests.dataplane.servers import LINES, Fleet
-from valkeyctl.dataplane import Spec
-from valkeyctl.dataplane.converge import converge
+from valkeyctl.dataplane.cluster.reconcile import converge
 from valkeyctl.dataplane.errors import DeadlineExceeded
+from valkeyctl.dataplane.model import Spec
 
 #: (shards, replicas) -> minimum speedup over the baseline. Other shapes have no target.
 TARGET_SPEEDUP = {(32, 1): 1 / 0.6}

@@ -20,7 +20,7 @@ from bench.baseline.common import export_manifests
 from bench.namespaces import baseline_namespace, temporary_sandbox
 from bench.record import argument_parser, core_ms, print_sample, save
 from bench.table import Row, report
-from components.versions import DEFAULT_LINE
+from components.config.versions import DEFAULT_LINE
 from tests.e2e.harness import dataset_probe, inside
 from tests.e2e.harness.dataset import BOTH, FAILOVER, REPLICA, Dataset, client_of, small
 from tests.e2e.harness.inside import AGENT, SERVER

@@ -10,10 +10,11 @@ from typing import NamedTuple
 
 import valkey
 
-from components.config_files import NODE_TIMEOUT_MS
+from components.config.render import NODE_TIMEOUT_MS
 from tests.dataplane.servers import PORT, Fleet, binary
 from tests.e2e.harness import probe
-from valkeyctl.dataplane import Endpoint, Layout, Member, Spec, planned_layout
+from valkeyctl.dataplane.model import Endpoint, Member, Spec
+from valkeyctl.dataplane.slots import Layout, planned_layout
 
 CLI = binary("8.1").with_name("valkey-cli")
 INSTANCE = "t"

@@ -20,10 +20,12 @@ from bench.table import Row, report
 from tests.dataplane import scenes
 from tests.dataplane.servers import LINES, Fleet
 from tests.e2e.harness.probe import SLOTS, layout
-from valkeyctl.dataplane import Member, Plan, Spec, Steps, View, planned_layout
-from valkeyctl.dataplane.converge import converge
-from valkeyctl.dataplane.plan import plan
+from valkeyctl.dataplane.cluster.plan import Plan, Steps, plan
+from valkeyctl.dataplane.cluster.reconcile import converge
+from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.dataplane.steps import MigrateSlots, MoveKeys
+from valkeyctl.dataplane.view import View
 
 SHARDS = 3
 NEW_SHARD = SHARDS

@@ -1,8 +1,8 @@
 """Components: Valkey in any Pulumi program. Installed as `valkey_components`."""
 
-from valkeyctl.lifecycle import Connection, Namespace
+from valkeyctl.providers import Connection, Namespace
 
-from .args import (
+from .args.instance import (
     Agent,
     AgentResources,
     Amounts,
@@ -15,16 +15,15 @@ from .args import (
     SecretKey,
     Takeover,
 )
+from .args.replication import AutomaticFailover, FailoverArgs, Handover, ReplicaArgs
+from .args.scheduling import Toleration
+from .args.sentinel import Sentinel, SentinelArgs, SentinelReference, SentinelResources
 from .cluster import ValkeyCluster
-from .dataset_args import AutomaticFailover, FailoverArgs, Handover, ReplicaArgs
-from .failover import ValkeyFailover
-from .make import make, make_all
-from .placement import Toleration
+from .factory import make, make_all
+from .manifests.tls import Tls
 from .provider import ManagedProvider
-from .replica import ValkeyReplica
+from .replication import ValkeyFailover, ValkeyReplica
 from .sentinel import ValkeySentinel
-from .sentinel_args import Sentinel, SentinelArgs, SentinelReference, SentinelResources
-from .tls import Tls
 
 __all__ = [
     "Agent",

@@ -1,4 +1,4 @@
-"""A Valkey cluster: the Kubernetes objects that it is made of, and the resources that make Valkey what is declared."""
+"""The `ValkeyCluster` component: the Kubernetes objects and dynamic resources of a sharded cluster."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from typing import Any
 import pulumi
 from pulumi import ResourceOptions
 
-from valkeyctl.agent.rights import Rule
-from valkeyctl.agent.rights import rules as agent_rules
 from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.kube.labels import CLUSTER
-from valkeyctl.lifecycle import Prepare, ShardGuard, Topology
+from valkeyctl.providers import Prepare, ShardGuard, Topology
 
-from .args import ClusterArgs
-from .config_files import keeps_data, node_timeout_ms, settings_input
-from .instance import ValkeyInstance
-from .versions import version_label
+from .args.instance import ClusterArgs
+from .base import ValkeyInstance
+from .config.render import keeps_data, node_timeout_ms, settings_input
+from .config.versions import version_label
+from .manifests.rbac import Rule
+from .manifests.rbac import rules as agent_rules
 
 
 class ValkeyCluster(ValkeyInstance):

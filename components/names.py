@@ -1,4 +1,4 @@
-"""The names of everything that an instance is made of, and what keeps two instances apart."""
+"""Names of an instance's Kubernetes objects, and the checks that keep those of two instances distinct."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How an instance reaches Kubernetes: through a provider of its own, or through the one that a program gives it."""
+"""Selection of the Kubernetes provider: one that the component creates, or one that the program passes in."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from typing import Any
 import pulumi
 import pulumi_kubernetes as kubernetes
 
-from valkeyctl.lifecycle import Connection
-from valkeyctl.lifecycle.pulumi_compat import ProviderInputs
+from valkeyctl.providers import Connection
+from valkeyctl.providers.pulumi_compat import ProviderInputs
 
 #: Constant, so that nothing is ever replaced because a kubeconfig changed: a renewed certificate, another file, a
 #: context that is pinned at last. A stack doesn't move to another cluster; that is a new stack.

@@ -1,4 +1,4 @@
-"""A set of Sentinels: who watches the primaries of datasets, and elects others."""
+"""The `ValkeySentinel` component: a set of Sentinels that monitors replication groups."""
 
 from __future__ import annotations
 
@@ -10,22 +10,20 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
-from valkeyctl.dataplane.sentinel.model import CRASH_AT_HANDOVER, SENTINEL_PORT
-from valkeyctl.dataplane.sentinel.rights import CLIENTS_KEY, OPERATOR, OPERATOR_KEY
+from valkeyctl.dataplane.sentinel.model import CLIENTS_KEY, CRASH_AT_HANDOVER, OPERATOR, OPERATOR_KEY, SENTINEL_PORT
 from valkeyctl.kube.labels import SENTINEL
-from valkeyctl.lifecycle import Password, Prepare, Sentinels
+from valkeyctl.providers import Password, Prepare, Sentinels
 
-from . import claims, sentinel_pod, statefulset
-from .config_files import CLIENT_PORT
-from .identity import component_type, owner_of, revision_of
-from .labels import NO_WAIT
+from .args.sentinel import SentinelArgs
+from .base import component_type, owner_of, revision_of
+from .config.render import CLIENT_PORT
+from .config.versions import version_label
+from .manifests import sentinel, statefulset
+from .manifests.metadata import NO_WAIT
+from .manifests.sentinel import SentinelPods, config_data, start_hash
+from .manifests.tls import Certified, Tls, known, to_check
 from .names import SentinelNames, sentinel_name_problem
 from .provider import Access, access_of, below
-from .sentinel_args import SentinelArgs
-from .sentinel_files import config_data, start_hash
-from .sentinel_pod import SentinelPods
-from .tls import Certified, Tls, known, to_check
-from .versions import version_label
 
 
 @dataclass(frozen=True)
@@ -96,7 +94,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             tls=self._args.tls,
             paused=of is not None and of.paused,
         )
-        self._pods = replace(pods, revision=revision_of(sentinel_pod.pod_template(pods)))
+        self._pods = replace(pods, revision=revision_of(sentinel.pod_template(pods)))
         prepare = of.prepare if of else self._prepare(opts)
         self.workload = self._workload(prepare)
         #: Ends when all Sentinels answer.
@@ -135,7 +133,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             namespace=args.namespace,
             instance=self._names.everything,
             objects=[{"apiVersion": version, "kind": kind, "name": name} for version, kind, name in objects],
-            storage=claims.storage_of(args.persistence),
+            storage=statefulset.storage_of(args.persistence),
             version=version_label(args.server_image),
             port=CLIENT_PORT,
             architecture=SENTINEL,
@@ -157,14 +155,14 @@ class ValkeySentinel(pulumi.ComponentResource):
             kubernetes.core.v1.Service(
                 name,
                 metadata=pods.metadata(name, NO_WAIT),
-                spec=sentinel_pod.headless_spec(pods),
+                spec=sentinel.headless_spec(pods),
                 opts=first,
             ),
             kubernetes.policy.v1.PodDisruptionBudget(
-                name, metadata=pods.metadata(name), spec=sentinel_pod.budget_spec(pods), opts=first
+                name, metadata=pods.metadata(name), spec=sentinel.budget_spec(pods), opts=first
             ),
             kubernetes.networking.v1.NetworkPolicy(
-                name, metadata=pods.metadata(name), spec=sentinel_pod.policy_spec(pods), opts=first
+                name, metadata=pods.metadata(name), spec=sentinel.policy_spec(pods), opts=first
             ),
             *self._passwords(prepare),
             *self._claims(prepare),
@@ -172,7 +170,7 @@ class ValkeySentinel(pulumi.ComponentResource):
         return kubernetes.apps.v1.StatefulSet(
             name,
             metadata=pods.metadata(name, NO_WAIT),
-            spec=sentinel_pod.workload_spec(pods),
+            spec=sentinel.workload_spec(pods),
             opts=self._below(*before, provider=self._access.objects, ignore_changes=statefulset.IGNORED_CHANGES),
         )
 
@@ -199,9 +197,9 @@ class ValkeySentinel(pulumi.ComponentResource):
         if persistence is None:
             return []
         return [
-            claims.claim(
+            statefulset.claim(
                 name,
-                self._pods.metadata(name, claims.own_annotations(persistence)),
+                self._pods.metadata(name, statefulset.own_annotations(persistence)),
                 persistence,
                 self._below(prepare, provider=self._access.objects),
             )

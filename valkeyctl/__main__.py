@@ -4,7 +4,7 @@ import errno
 import os
 import sys
 
-from valkeyctl.cli import app
+from valkeyctl.cli.main import app
 
 
 def main() -> None:

@@ -23,8 +23,8 @@ from pydantic import BaseModel  # noqa: E402
 from pydantic.fields import FieldInfo  # noqa: E402
 from pydantic_core import PydanticUndefined  # noqa: E402
 
-from components.architectures import INSTANCES  # noqa: E402
-from components.args import (  # noqa: E402
+from components.args.defaults import INSTANCES  # noqa: E402
+from components.args.instance import (  # noqa: E402
     Agent,
     Amounts,
     Auth,
@@ -38,16 +38,21 @@ from components.args import (  # noqa: E402
     SecretKey,
     Takeover,
 )
-from components.config_files import NODE_TIMEOUT_MS, base_file, live_file  # noqa: E402
-from components.dataset_args import AutomaticFailover, Handover, ReplicaArgs  # noqa: E402
-from components.memory import SHARE_IN_MEMORY, SHARE_PERSISTENT  # noqa: E402
-from components.owned import owned_by_datasets, owned_reason, owned_table  # noqa: E402
-from components.placement import Placement, Toleration  # noqa: E402
-from components.rules import NODE_TIMEOUT_MS as NODE_TIMEOUT_RANGE  # noqa: E402
-from components.sentinel_args import Sentinel, SentinelReference  # noqa: E402
-from components.server_config import WIRE_WORDS  # noqa: E402
-from components.tls import Tls  # noqa: E402
-from components.versions import RELEASES, SETTINGS, START_ONLY, image_of  # noqa: E402
+from components.args.replication import AutomaticFailover, Handover, ReplicaArgs  # noqa: E402
+from components.args.rules import NODE_TIMEOUT_MS as NODE_TIMEOUT_RANGE  # noqa: E402
+from components.args.scheduling import Placement, Toleration  # noqa: E402
+from components.args.sentinel import Sentinel, SentinelReference  # noqa: E402
+from components.config.render import NODE_TIMEOUT_MS, base_file, live_file  # noqa: E402
+from components.config.validate import (  # noqa: E402
+    SHARE_IN_MEMORY,
+    SHARE_PERSISTENT,
+    WIRE_WORDS,
+    owned_by_datasets,
+    owned_reason,
+    owned_table,
+)
+from components.config.versions import RELEASES, SETTINGS, START_ONLY, image_of  # noqa: E402
+from components.manifests.tls import Tls  # noqa: E402
 from settings import Kubernetes  # noqa: E402
 
 _MARKED = re.compile(r"(<!-- begin ([a-z-]+) -->\n).*?(<!-- end -->)", re.DOTALL)

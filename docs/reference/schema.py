@@ -37,11 +37,11 @@ from schema_hints import (  # noqa: E402
 )
 from setting_meanings import MEANINGS, SETTING_EXAMPLES  # noqa: E402
 
-from components.architectures import INSTANCES, OF_ONE_INSTANCE, AnyInstance, keys_of  # noqa: E402
-from components.config_files import CLUSTER_DEFAULTS, MOVING_DEFAULTS  # noqa: E402
-from components.owned import owned_reason  # noqa: E402
-from components.placement import Placement  # noqa: E402
-from components.versions import DEFAULTS, SETTINGS, START_ONLY  # noqa: E402
+from components.args.defaults import INSTANCES, OF_ONE_INSTANCE, AnyInstance, keys_of  # noqa: E402
+from components.args.scheduling import Placement  # noqa: E402
+from components.config.render import CLUSTER_DEFAULTS, MOVING_DEFAULTS  # noqa: E402
+from components.config.validate import owned_reason  # noqa: E402
+from components.config.versions import DEFAULTS, SETTINGS, START_ONLY  # noqa: E402
 from settings import Kubernetes, StackConfig  # noqa: E402
 
 _LARGE = 2**53

@@ -11,10 +11,10 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+from components.args.rules import NODE_TIMEOUT_MS
+from components.args.sentinel import SentinelSettings
+from components.config.versions import DEFAULT_LINE, RELEASES, image_of
 from components.names import MAX_INSTANCE_NAME, MAX_SENTINEL_OWNER
-from components.rules import NODE_TIMEOUT_MS
-from components.sentinel_args import SentinelSettings
-from components.versions import DEFAULT_LINE, RELEASES, image_of
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS
 
 DIGEST = "sha256:" + "0" * 64

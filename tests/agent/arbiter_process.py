@@ -1,4 +1,4 @@
-"""An agent that is nothing but an arbiter: the gate, the watch of the server, the port, and `Primacy`.
+"""An agent that is nothing but an arbiter: the gate, the watch of the server, the port, and `LeaseFailover`.
 
 What a whole agent adds (tales, healing, endpoints, settings) is tested elsewhere. Run as a program, with the
 environment of a Pod, `TEST_KUBECONFIG` and `TEST_MEMBERS` (`s0-0=<where its agent is>=<where its
@@ -14,22 +14,19 @@ import time
 from collections.abc import Callable
 
 from valkeyctl.agent import client
-from valkeyctl.agent.dataset.deciding import StartAs
-from valkeyctl.agent.dataset.state import DATASET_LOOK
-from valkeyctl.agent.dataset.tale import DatasetTale
-from valkeyctl.agent.door import Door
-from valkeyctl.agent.environment import Environment, read_environment
-from valkeyctl.agent.logs import Log
-from valkeyctl.agent.primacy.own import NOBODY
-from valkeyctl.agent.primacy.primacy import Primacy
-from valkeyctl.agent.state import Phase, ServerState
-from valkeyctl.agent.tale import Data
-from valkeyctl.agent.threads import Threads
-from valkeyctl.agent.watch import Watch
-from valkeyctl.agent.web import Web, probe
+from valkeyctl.agent.env import Environment, Log, read_environment
+from valkeyctl.agent.failover.base import StartAs
+from valkeyctl.agent.failover.lease.fencing import NOBODY
+from valkeyctl.agent.failover.lease.runner import LeaseFailover
+from valkeyctl.agent.http import Web, probe
+from valkeyctl.agent.ipc import IpcChannel
+from valkeyctl.agent.member_status import Data
+from valkeyctl.agent.monitor import Phase, ServerState, Watch
+from valkeyctl.agent.replication.member_status import DATASET_LOOK, ReplicationMemberStatus
+from valkeyctl.agent.runtime import Threads
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.kube.access import Api, connect
+from valkeyctl.kube.client import Api, connect
 
 
 class Gate:
@@ -37,8 +34,8 @@ class Gate:
 
     def __init__(self, place: Environment, watch: Watch) -> None:
         self.place, self.watch = place, watch
-        self.door = Door(place.run / "start")
-        self.handover = Door(place.run / "handover")
+        self.door = IpcChannel(place.run / "start")
+        self.handover = IpcChannel(place.run / "handover")
         self.permitted, self.seen = bool(self.door.answered()), False
 
     def listen(self, state: ServerState) -> None:
@@ -49,7 +46,7 @@ class Gate:
             self.door.take_back()
             self.door.knock()
 
-    def run(self, primacy: Primacy, stopping: threading.Event, beat: Callable[[], None]) -> None:
+    def run(self, primacy: LeaseFailover, stopping: threading.Event, beat: Callable[[], None]) -> None:
         while not stopping.is_set():
             beat()
             token = self.door.asked()
@@ -58,7 +55,7 @@ class Gate:
                 self.door.wait(0.02)
             elif token:
                 self.permitted = False
-                found = primacy.start_as(DatasetTale(self.place.member), {}, 0.0)
+                found = primacy.start_as(ReplicationMemberStatus(self.place.member), {}, 0.0)
                 assert isinstance(found, StartAs)
                 at = NOBODY if found.follow is None else primacy.endpoint_of(found.follow)
                 text = (self.place.config / "valkey.conf").read_text()
@@ -71,7 +68,7 @@ class Gate:
                     self.door.ring()
                 self.door.wait(0.5)
 
-    def answer(self, primacy: Primacy, stopping: threading.Event, beat: Callable[[], None]) -> None:
+    def answer(self, primacy: LeaseFailover, stopping: threading.Event, beat: Callable[[], None]) -> None:
         while not stopping.is_set():
             beat()
             if token := self.handover.asked():
@@ -98,7 +95,7 @@ def main() -> None:
 
     watch = Watch(place.address, place.client_port, lambda: (password,), log, DATASET_LOOK)
     gate = Gate(place, watch)
-    primacy = Primacy(
+    primacy = LeaseFailover(
         place,
         log,
         duration_s=int(os.environ["VALKEY_AUTOMATIC_FAILOVER"]),

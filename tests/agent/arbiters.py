@@ -25,9 +25,9 @@ import valkey
 
 from tests.dataplane.servers import PORT, binary, new_address
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent.ports import AGENT_PORT
-from valkeyctl.dataplane import Member, pod_name
-from valkeyctl.kube.access import connect
+from valkeyctl.agent.env import AGENT_PORT
+from valkeyctl.dataplane.model import Member, pod_name
+from valkeyctl.kube.client import connect
 from valkeyctl.kube.primary_lease import appoint, ensure_primacy, path_of_primacy
 
 CHECKOUT = Path(__file__).resolve().parents[2]
@@ -176,7 +176,7 @@ class Pod:
 
     def _run_container(self) -> None:
         with (self.folder / "server.log").open("ab") as log:
-            script = CHECKOUT / "components" / "watchdog.sh"
+            script = CHECKOUT / "components" / "scripts" / "watchdog.sh"
             self.container = subprocess.Popen(
                 [*_GUARD, "sh", str(script)], env=self.environment, stdout=log, stderr=log, start_new_session=True
             )

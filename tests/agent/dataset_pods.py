@@ -17,22 +17,21 @@ from urllib.parse import parse_qs
 
 import valkey
 
+from components.manifests.rbac import Rule, dataset_rules
 from tests.agent.pods import CHECKOUT, NAMESPACE, PASSWORD, Pod, Pods, eventually
 from tests.dataplane.servers import PORT, new_address
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.client import Link, connected
-from valkeyctl.agent.rights import Rule, dataset_rules
-from valkeyctl.dataplane import Member
-from valkeyctl.dataplane.replication.converge import converge
-from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.dataplane.replication.view import ReplicationView
-from valkeyctl.kube.access import Api, connect, path_of
-from valkeyctl.kube.declared_dataset import DeclaredDataset, render_declared_dataset, write_declared_dataset
-from valkeyctl.kube.declared_text import KEY
-from valkeyctl.kube.endpoints import ensure_endpoints, members_in, slice_path, wanted, write_endpoints
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.replication.apply import converge
+from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
+from valkeyctl.kube.client import Api, connect, path_of
+from valkeyctl.kube.desired_cluster_state import write_declared_dataset
+from valkeyctl.kube.desired_state import KEY, DeclaredDataset, render_declared_dataset
+from valkeyctl.kube.endpointslices import ensure_endpoints, members_in, slice_path, wanted, write_endpoints
 from valkeyctl.kube.errors import ApiConflict
 from valkeyctl.kube.labels import ROLE_LABEL, primary_service_name, replicas_service_name
-from valkeyctl.kube.lease import ensure_lease, hold
+from valkeyctl.kube.lock import ensure_lease, hold
 from valkeyctl.kube.primary_lease import ensure_primacy
 from valkeyctl.kube.status import InstanceStatus, ensure_status, write_seen
 
@@ -352,7 +351,7 @@ def _is_granted(one: tuple[str, str], granted: Sequence[Rule]) -> bool:
 def hand_over(pods: DatasetPods, member: Member) -> str:
     """What the preStop hook of a Pod's server says."""
     done = subprocess.run(
-        ["sh", str(CHECKOUT / "components" / "handover.sh")],
+        ["sh", str(CHECKOUT / "components" / "scripts" / "handover.sh")],
         env=pods.pods[member].environment,
         capture_output=True,
         text=True,

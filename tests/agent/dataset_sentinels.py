@@ -16,15 +16,14 @@ from tests.agent.dataset_pods import INSTANCE, OWNER, DatasetPods, eventually
 from tests.agent.pods import GUARD, NAMESPACE
 from tests.dataplane.sentinels import MEMORY
 from tests.dataplane.servers import PORT, binary, new_address
-from valkeyctl.agent.dataset import council
-from valkeyctl.agent.dataset.heal_sentinels import Watchers
-from valkeyctl.agent.dataset.places import Places
-from valkeyctl.agent.environment import read_environment
-from valkeyctl.dataplane import Member
-from valkeyctl.dataplane.model import Address
+from valkeyctl.agent.env import read_environment
+from valkeyctl.agent.failover import sentinel_client
+from valkeyctl.agent.failover.sentinel_client import SentinelAddresses
+from valkeyctl.agent.replication.heal import Watchers
+from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.dataplane.sentinel.rights import OPERATOR
-from valkeyctl.kube.declared_dataset import DeclaredDataset, DeclaredSentinels
+from valkeyctl.dataplane.sentinel.model import OPERATOR
+from valkeyctl.kube.desired_state import DeclaredDataset, DeclaredSentinels
 from valkeyctl.kube.labels import monitored_name
 
 SENTINEL_PORT = 26379
@@ -64,10 +63,10 @@ class Watching:
         for ordinal in range(len(self.addresses)):
             (self.pods.root / f"sentinel-{ordinal}" / "sentinel.conf").unlink()
 
-    def asked(self) -> council.Council:
+    def asked(self) -> sentinel_client.SentinelQuorum:
         """What the Sentinels say now."""
         at = [Address(address, SENTINEL_PORT) for address in self.addresses]
-        return council.ask(at, NAME, (self.key.encode(),), Places(), size=len(at))
+        return sentinel_client.ask(at, NAME, (self.key.encode(),), SentinelAddresses(), size=len(at))
 
     def begin_anew(self, key: str) -> None:
         """Start all of them again, with another password for those who operate them."""

@@ -12,7 +12,7 @@ from types import TracebackType
 import valkey
 
 from tests.agent.arbiters import Arbiters
-from valkeyctl.dataplane import Member
+from valkeyctl.dataplane.model import Member
 
 PAUSE_S = 0.01
 PATIENCE_S = 60.0

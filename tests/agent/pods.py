@@ -26,8 +26,9 @@ from typing import Any
 import valkey
 
 from tests.dataplane.servers import BUS_PORT, PORT, binary, new_address
-from valkeyctl.agent.ports import AGENT_PORT
-from valkeyctl.dataplane import Credentials, DirectDialer, Endpoint, Member, Spec, pod_name
+from valkeyctl.agent.env import AGENT_PORT
+from valkeyctl.dataplane.client import Credentials, DirectDialer
+from valkeyctl.dataplane.model import Endpoint, Member, Spec, pod_name
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 
 CHECKOUT = Path(__file__).resolve().parents[2]
@@ -158,7 +159,7 @@ class Pod:
     def _run_container(self) -> None:
         with (self.folder / "server.log").open("ab") as log:
             self.container = subprocess.Popen(
-                [*GUARD, *self.wrapping, "sh", str(CHECKOUT / "components" / self.script)],
+                [*GUARD, *self.wrapping, "sh", str(CHECKOUT / "components" / "scripts" / self.script)],
                 env=self.environment,
                 stdout=log,
                 stderr=log,

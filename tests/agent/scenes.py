@@ -6,7 +6,8 @@ import re
 
 from tests.agent.pods import NODE_TIMEOUT_MS, Pods, eventually
 from tests.dataplane import scenes
-from valkeyctl.dataplane import Member, View
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.view import View
 
 SPEC = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
 

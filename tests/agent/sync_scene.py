@@ -16,20 +16,19 @@ from typing import Any, cast
 import valkey
 
 from components import ClusterArgs
-from components.config_files import config_data
+from components.config.render import config_data
 from tests.dataplane.servers import PORT, binary, new_address
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent import render
 from valkeyctl.agent.client import connected
-from valkeyctl.agent.config_sync import ConfigSync
-from valkeyctl.agent.environment import Environment
-from valkeyctl.agent.logs import Log
-from valkeyctl.agent.rotation import Pace
+from valkeyctl.agent.config import render
+from valkeyctl.agent.config.acl import Pace
+from valkeyctl.agent.config.live import read_directives
+from valkeyctl.agent.config.sync import ConfigSync
+from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.monitor import Phase, ServerState
 from valkeyctl.agent.runtime import Runtime
-from valkeyctl.agent.settings_live import read_directives
-from valkeyctl.agent.state import Phase, ServerState
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.access import connect
+from valkeyctl.kube.client import connect
 
 NAMESPACE, INSTANCE = "valkey", "sessions"
 MAPS = f"/api/v1/namespaces/{NAMESPACE}/configmaps"

@@ -14,7 +14,7 @@ import pytest
 from tests.agent import scenes
 from tests.agent.pods import CHECKOUT, Pods, eventually
 from tests.dataplane.scenes import key_in
-from valkeyctl.dataplane import Member
+from valkeyctl.dataplane.model import Member
 
 SPEC = scenes.SPEC
 #: Measured: see there. Its questions to the server and the turns of its threads, each some times a second.
@@ -94,7 +94,7 @@ def test_a_container_that_waits_ends_when_it_is_asked_to() -> None:
         pod.kill_agent()
         pod.stopped = True
         pod.kill_server()
-        script = str(CHECKOUT / "components" / "start.sh")
+        script = str(CHECKOUT / "components" / "scripts" / "start.sh")
         waiting = subprocess.Popen(["sh", script], env=pod.environment)
         time.sleep(0.5)
         assert waiting.poll() is None

@@ -12,7 +12,7 @@ from tests.agent import scenes
 from tests.agent.pods import NODE_TIMEOUT_MS, Pods, eventually
 from tests.dataplane import scenes as dataplane
 from tests.dataplane.servers import new_address
-from valkeyctl.dataplane import Member
+from valkeyctl.dataplane.model import Member
 
 SPEC = dataplane.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True, persistent=True)
 LOG = {"appendonly": "yes", "appendfsync": "always"}

@@ -12,7 +12,7 @@ from tests.agent import scenes
 from tests.agent.pods import Pods, eventually
 from tests.agent.test_all_start_again import LOG, PRIMARY, REPLICA, SPEC, written
 from tests.core import core_on
-from valkeyctl.dataplane import Member
+from valkeyctl.dataplane.model import Member
 
 DAMAGED = b"this is no log\n"
 

@@ -11,9 +11,9 @@ import valkey
 
 from tests.agent.dataset_pods import FIRST, SECOND, THIRD, DatasetPods, eventually, seconds_until
 from tests.agent.dataset_sentinels import NAME, SENTINEL_PORT, Watching, watched
-from valkeyctl.agent.dataset.sentinel_rules import FAILED_OVER_S
-from valkeyctl.dataplane import Member
-from valkeyctl.dataplane.sentinel.rights import OPERATOR
+from valkeyctl.agent.failover.sentinel_rules import FAILED_OVER_S
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.sentinel.model import OPERATOR
 
 ALL = (FIRST, SECOND, THIRD)
 DOWN_AFTER_S = 2.0

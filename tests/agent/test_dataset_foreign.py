@@ -9,7 +9,7 @@ import pytest
 from tests.agent.dataset_pods import FIRST, INSTANCE, OWNER, SECOND, DatasetPods, eventually, pods_of
 from tests.agent.pods import NAMESPACE, PASSWORD
 from tests.dataplane.servers import Server, new_address
-from valkeyctl.kube.declared_dataset import DeclaredDataset
+from valkeyctl.kube.desired_state import DeclaredDataset
 
 USER = f"_replica.{INSTANCE}.{NAMESPACE}"
 

@@ -25,7 +25,7 @@ from tests.agent.test_handover import hook
 from tests.core import core_on
 from tests.dataplane.servers import PORT
 from tests.timeouts import TIMEOUT_S
-from valkeyctl.kube.declared_dataset import DeclaredDataset
+from valkeyctl.kube.desired_state import DeclaredDataset
 from valkeyctl.kube.primary_lease import appoint, give_up, wish_for
 
 BY_LEASE_S = 5

@@ -11,10 +11,9 @@ import pytest
 from tests.dataplane.datasets import FIRST, Dataset, spec_of
 from tests.dataplane.servers import PORT
 from valkeyctl.agent.client import Link
-from valkeyctl.agent.dataset.state import DATASET_LOOK, of_dataset
-from valkeyctl.agent.logs import Log
-from valkeyctl.agent.state import Phase
-from valkeyctl.agent.watch import Watch
+from valkeyctl.agent.env import Log
+from valkeyctl.agent.monitor import Phase, Watch
+from valkeyctl.agent.replication.member_status import DATASET_LOOK, of_dataset
 from valkeyctl.dataplane.model import Endpoint
 
 

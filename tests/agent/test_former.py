@@ -11,7 +11,7 @@ from tests.agent.pods import Pods, eventually
 from tests.dataplane import test_leave
 from tests.dataplane.scenes import read, run
 from tests.dataplane.servers import Fleet
-from valkeyctl.dataplane import Member
+from valkeyctl.dataplane.model import Member
 
 THREE, TWO = (replace(one, node_timeout_ms=scenes.SPEC.node_timeout_ms) for one in (test_leave.THREE, test_leave.TWO))
 SNAPSHOTS, LOG = {"save": "3600 1"}, {"appendonly": "yes", "appendfsync": "always"}

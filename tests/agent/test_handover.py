@@ -12,7 +12,7 @@ from tests.agent import scenes
 from tests.agent.pods import CHECKOUT, NODE_TIMEOUT_MS, Pod, Pods, eventually
 from tests.agent.writer import Writer
 from tests.timeouts import TIMEOUT_S
-from valkeyctl.dataplane import Member
+from valkeyctl.dataplane.model import Member
 
 SPEC = scenes.SPEC
 ONE, OTHER = Member(0, 0), Member(0, 1)
@@ -21,7 +21,7 @@ ONE, OTHER = Member(0, 0), Member(0, 1)
 def hook(pod: Pod, handover_s: int = 2) -> str:
     """Run the preStop hook as a kubelet does; what it says."""
     done = subprocess.run(
-        ["sh", str(CHECKOUT / "components" / "handover.sh")],
+        ["sh", str(CHECKOUT / "components" / "scripts" / "handover.sh")],
         env={**pod.environment, "VALKEY_HANDOVER_S": str(handover_s)},
         capture_output=True,
         text=True,

@@ -8,7 +8,7 @@ from tests.agent import scenes
 from tests.agent.pods import Pods, eventually
 from tests.core import core_on
 from tests.dataplane.scenes import key_in
-from valkeyctl.dataplane import Member
+from valkeyctl.dataplane.model import Member
 
 SPEC = scenes.SPEC
 FORMER, HEIR = Member(0, 0), Member(0, 1)

@@ -12,7 +12,7 @@ from tests.agent.writer import Writer
 from tests.core import core_on
 from tests.dataplane import scenes as dataplane
 from tests.timeouts import TIMEOUT_S
-from valkeyctl.dataplane import Member
+from valkeyctl.dataplane.model import Member
 
 SPEC = scenes.SPEC
 SNAPSHOTS = {"save": "3600 1"}

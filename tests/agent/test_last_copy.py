@@ -12,7 +12,7 @@ from tests.agent.dataset_sentinels import watched
 from tests.agent.pods import Pods, eventually
 from tests.agent.test_dataset_lease import BY_LEASE, form
 from tests.dataplane.servers import NEWEST
-from valkeyctl.dataplane import Member
+from valkeyctl.dataplane.model import Member
 
 UNREADY_S = 1.0
 """A kubelet doesn't notice what is shorter."""

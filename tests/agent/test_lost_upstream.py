@@ -10,7 +10,7 @@ from tests.agent.pods import Pods, eventually
 from tests.agent.test_all_start_again import LOG, PRIMARY, REPLICA, SPEC, empty
 from tests.dataplane import scenes as dataplane
 from tests.dataplane.servers import new_address
-from valkeyctl.dataplane import Member
+from valkeyctl.dataplane.model import Member
 
 NEXT, TAKER = Member(1, 0), Member(2, 1)
 """What is on the primary's machine too: with it most primaries, so that nobody is elected, and a stranger's replica."""

@@ -8,7 +8,7 @@ import pytest
 
 from tests.agent.dataset_pods import FIRST, INSTANCE, OWNER, eventually, pods_of
 from valkeyctl.agent.main import SETTINGS_LATER_S
-from valkeyctl.kube.declared_dataset import DeclaredDataset
+from valkeyctl.kube.desired_state import DeclaredDataset
 
 ALONE = DeclaredDataset(OWNER, INSTANCE, "replica", 0, persistent=True)
 

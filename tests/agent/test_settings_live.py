@@ -10,14 +10,14 @@ from pathlib import Path
 import pytest
 import valkey
 
-from components.versions import image_of
+from components.config.versions import image_of
 from tests.agent.sync_scene import NAMESPACE, PACE, Place, Scene, eventually
 from tests.core import core_on
 from tests.dataplane.servers import LINES, PORT
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent import render
-from valkeyctl.agent.environment import Environment
-from valkeyctl.agent.settings_live import LEAST_REPLICAS
+from valkeyctl.agent.config import render
+from valkeyctl.agent.config.live import LEAST_REPLICAS
+from valkeyctl.agent.env import Environment
 
 POLICY = "maxmemory-policy"
 

@@ -7,7 +7,7 @@ import pytest
 from tests.dataplane.datasets import FIRST, SECOND, Dataset, spec_of
 from tests.dataplane.servers import LINES, PORT
 from valkeyctl.agent.client import Link
-from valkeyctl.agent.strayed import copy_anew
+from valkeyctl.agent.config.sync import copy_anew
 
 
 @pytest.mark.parametrize("line", LINES)

@@ -9,7 +9,7 @@ import valkey
 from tests.agent.pods import Pods
 from tests.dataplane import scenes
 from tests.dataplane.background import Background
-from valkeyctl.dataplane import Member
+from valkeyctl.dataplane.model import Member
 
 PAUSE_S = 0.005
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.dataplane.servers import LINES
-from tests.unit.lifecycle.conftest import fake
+from tests.unit.providers.conftest import fake
 
 __all__ = ["fake"]
 

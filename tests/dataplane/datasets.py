@@ -21,16 +21,16 @@ import valkey
 from tests.dataplane.background import Background
 from tests.dataplane.scenes import Told
 from tests.dataplane.servers import PORT, READY_S, Server, kill_at_once, new_address
-from valkeyctl.dataplane import Credentials, DirectDialer, Endpoint, Member, Phase, errors, pod_name
-from valkeyctl.dataplane.replication.apply import apply
-from valkeyctl.dataplane.replication.converge import converge
-from valkeyctl.dataplane.replication.model import ReplicationSpec
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.client import Credentials, DirectDialer
+from valkeyctl.dataplane.cluster.conditions import Phase
+from valkeyctl.dataplane.model import Endpoint, Member, pod_name
+from valkeyctl.dataplane.plan import Plan, Round
+from valkeyctl.dataplane.replication.apply import apply, converge
+from valkeyctl.dataplane.replication.conditions import report
+from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.observe import observe
-from valkeyctl.dataplane.replication.plan import plan
-from valkeyctl.dataplane.replication.report import report
-from valkeyctl.dataplane.replication.steps import Action
-from valkeyctl.dataplane.replication.view import ReplicationView
-from valkeyctl.dataplane.rounds import Plan, Round
+from valkeyctl.dataplane.replication.plan import Action, plan
 
 DEADLINE_S = 30.0
 SETTLE_S, TIMEOUT_S = 0.3, 1.0

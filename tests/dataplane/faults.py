@@ -15,9 +15,10 @@ import valkey
 
 from tests.dataplane import scenes
 from tests.dataplane.servers import Fleet
-from valkeyctl.dataplane import SLOTS, Member, NodeView, Role, SlotSet, View
-from valkeyctl.dataplane.plan_replicas import in_sync
-from valkeyctl.dataplane.slots import union
+from valkeyctl.dataplane.cluster.replicas import in_sync
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.slots import SLOTS, SlotSet, union
+from valkeyctl.dataplane.view import NodeView, Role, View
 
 Chosen = TypeVar("Chosen")
 HANDOVER_S = 5.5

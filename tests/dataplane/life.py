@@ -12,12 +12,15 @@ from tests.dataplane import scenes
 from tests.dataplane.faults import Faults
 from tests.dataplane.kept import Kept
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
-from valkeyctl.dataplane import SLOTS, Done, Migration, Role, SlotSet, Spec, Steps, View, errors, planned_layout
-from valkeyctl.dataplane.apply import apply
-from valkeyctl.dataplane.freshness import Freshness, pings_take_s
-from valkeyctl.dataplane.plan import plan
-from valkeyctl.dataplane.plan_replicas import in_sync
-from valkeyctl.dataplane.slots import union
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.cluster.apply import apply
+from valkeyctl.dataplane.cluster.plan import Steps, plan
+from valkeyctl.dataplane.cluster.replicas import in_sync
+from valkeyctl.dataplane.cluster.shards import NewNodeTracker, pings_take_s
+from valkeyctl.dataplane.model import Migration, Spec
+from valkeyctl.dataplane.plan import Done
+from valkeyctl.dataplane.slots import SLOTS, SlotSet, planned_layout, union
+from valkeyctl.dataplane.view import Role, View
 
 #: What a server has acknowledged is on its disk, so that one that is killed comes back with all of it.
 DURABLE = {"appendonly": "yes", "appendfsync": "always"}
@@ -79,7 +82,7 @@ class Life:
         self.tale.append(f"take {most} steps")
         taken_at: dict[object, float] = {}
         called_for_since: dict[object, float] = {}
-        taken, idle_since, freshness = 0, time.monotonic(), Freshness(pings_take_s(self._fleet.spec))
+        taken, idle_since, freshness = 0, time.monotonic(), NewNodeTracker(pings_take_s(self._fleet.spec))
         while taken < most and time.monotonic() - idle_since < IDLE_S:
             what = plan(self._fleet.spec, View(freshness.mark(self._look().outcomes)))
             now = time.monotonic()

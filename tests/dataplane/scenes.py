@@ -10,27 +10,18 @@ import valkey
 from valkey.crc import key_slot
 
 from tests.dataplane.servers import Fleet
-from valkeyctl.dataplane import (
-    Member,
-    NodeView,
-    Phase,
-    Plan,
-    Progress,
-    SlotSet,
-    Spec,
-    Steps,
-    View,
-    errors,
-    planned_layout,
-)
-from valkeyctl.dataplane.apply import apply
-from valkeyctl.dataplane.converge import converge
-from valkeyctl.dataplane.deadline import Deadline
-from valkeyctl.dataplane.freshness import Freshness, pings_take_s
-from valkeyctl.dataplane.observe import observe
-from valkeyctl.dataplane.plan import plan
-from valkeyctl.dataplane.plan_replicas import in_sync
-from valkeyctl.dataplane.report import report
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.cluster.apply import apply
+from valkeyctl.dataplane.cluster.conditions import Phase, report
+from valkeyctl.dataplane.cluster.observe import observe
+from valkeyctl.dataplane.cluster.plan import Plan, Steps, plan
+from valkeyctl.dataplane.cluster.reconcile import Deadline, converge
+from valkeyctl.dataplane.cluster.replicas import in_sync
+from valkeyctl.dataplane.cluster.shards import NewNodeTracker, pings_take_s
+from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.progress import Progress
+from valkeyctl.dataplane.slots import SlotSet, planned_layout
+from valkeyctl.dataplane.view import NodeView, View
 
 #: It takes seconds; where many tests run on a slow machine, half a minute.
 DEADLINE_S = 90.0
@@ -100,7 +91,7 @@ def look(fleet: Fleet, spec: Spec | None = None) -> View:
 def take_steps(fleet: Fleet, count: int, spec: Spec | None = None, decide: Callable[[Spec, View], Plan] = plan) -> int:
     """Take the first `count` steps one by one, each planned anew; returns how many there were before all was done."""
     spec = spec or fleet.spec
-    freshness = Freshness(pings_take_s(spec))
+    freshness = NewNodeTracker(pings_take_s(spec))
     taken_at: dict[object, float] = {}
     taken, deadline = 0, time.monotonic() + DEADLINE_S
     while taken < count:

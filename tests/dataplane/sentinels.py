@@ -17,16 +17,21 @@ import valkey
 
 from tests.dataplane.scenes import Told
 from tests.dataplane.servers import LINES, PORT, READY_S, Server, binary, new_address
-from valkeyctl.dataplane import Credentials, DirectDialer, Endpoint, Member
-from valkeyctl.dataplane.model import Address
-from valkeyctl.dataplane.rounds import Round
-from valkeyctl.dataplane.sentinel.apply import SERVER_COMMANDS_NEEDED
-from valkeyctl.dataplane.sentinel.converge import converge, working
-from valkeyctl.dataplane.sentinel.model import Parameters, Sentinel, SentinelSpec, sentinel
+from valkeyctl.dataplane.client import Credentials, DirectDialer
+from valkeyctl.dataplane.model import Address, Endpoint, Member
+from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.sentinel.apply import SERVER_COMMANDS_NEEDED, converge, working
+from valkeyctl.dataplane.sentinel.model import (
+    SENTINEL_COMMANDS_NEEDED,
+    SENTINELS_AT_SERVERS,
+    Parameters,
+    Sentinel,
+    SentinelSpec,
+    SentinelsView,
+    sentinel,
+)
 from valkeyctl.dataplane.sentinel.observe import observe
 from valkeyctl.dataplane.sentinel.plan import plan
-from valkeyctl.dataplane.sentinel.rights import SENTINEL_COMMANDS_NEEDED, SENTINELS_AT_SERVERS
-from valkeyctl.dataplane.sentinel.view import SentinelsView
 
 NAME = "orders"
 SENTINEL_PORT = 27379

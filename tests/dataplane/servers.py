@@ -25,7 +25,8 @@ from types import TracebackType
 import valkey
 from valkey.crc import key_slot
 
-from valkeyctl.dataplane import Credentials, DirectDialer, Endpoint, Member, Spec, pod_name
+from valkeyctl.dataplane.client import Credentials, DirectDialer
+from valkeyctl.dataplane.model import Endpoint, Member, Spec, pod_name
 from valkeyctl.kube.labels import bus_port
 
 PORT = 7379

@@ -12,11 +12,13 @@ from tests.dataplane import scenes
 from tests.dataplane.follower import writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.dataplane.test_scale import LAYOUTS, assert_kept, become, declared, fill
-from valkeyctl.dataplane import Done, Member, Plan, Spec, Steps, View
-from valkeyctl.dataplane.converge import converge
-from valkeyctl.dataplane.plan import plan
-from valkeyctl.dataplane.plan_introduce import knows
+from valkeyctl.dataplane.cluster.membership import knows
+from valkeyctl.dataplane.cluster.plan import Plan, Steps, plan
+from valkeyctl.dataplane.cluster.reconcile import converge
+from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.plan import Done
 from valkeyctl.dataplane.steps import Leave
+from valkeyctl.dataplane.view import View
 
 FOUR, THREE = (replace(declared(shards, 0, LAYOUTS[shards]), explicit=True) for shards in (4, 3))
 THREE_WITH_REPLICAS = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)

@@ -22,7 +22,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition,
 
 from tests.dataplane.life import Life
 from tests.dataplane.servers import Fleet
-from valkeyctl.dataplane import SLOTS
+from valkeyctl.dataplane.slots import SLOTS
 
 EXAMPLES = int(os.environ.get("VALKEY_LIFE_EXAMPLES", "0"))
 BUDGET = settings(

@@ -12,19 +12,19 @@ import valkey
 
 from tests.dataplane.scenes import layout_of, look, primaries, run_fresh, spec_of, write
 from tests.dataplane.servers import READY_S, Fleet
-from valkeyctl.agent.disk import read_disk
-from valkeyctl.agent.guard import Hold, Start, decide
-from valkeyctl.agent.tale import Kind, Server, Tale
-from valkeyctl.agent.worth import Scale
+from valkeyctl.agent.datadir import read_disk
+from valkeyctl.agent.failover.candidates import CandidateRanking
+from valkeyctl.agent.failover.cluster_startup import Hold, Start, decide
+from valkeyctl.agent.member_status import Kind, MemberStatus, Server
+from valkeyctl.dataplane.cluster.conditions import Phase, report
 from valkeyctl.dataplane.model import Member, member_of_host
-from valkeyctl.dataplane.report import Phase, report
 from valkeyctl.dataplane.view import Role
 
 SPEC = spec_of(3, 1)
 LOGGED: Mapping[str, str] = {"appendonly": "yes", "appendfsync": "always"}
 
 
-def told(fleet: Fleet, member: Member, *, appendonly: bool = False) -> Tale:
+def told(fleet: Fleet, member: Member, *, appendonly: bool = False) -> MemberStatus:
     return read_disk(
         fleet.servers[member].directory,
         member,
@@ -123,7 +123,7 @@ def test_a_log_is_read_where_the_server_loads_one(line: str) -> None:
         left, copy = told(fleet, first, appendonly=True), told(fleet, second, appendonly=True)
         assert left.data.kind is copy.data.kind is Kind.FULL_LOG
         assert left.data.offset is None
-        assert not Scale([copy]).is_ahead(copy, left)
+        assert not CandidateRanking([copy]).is_ahead(copy, left)
         assert isinstance(decide(left, {second: copy}, 0.0), Start)
         assert told(fleet, first).data.kind is Kind.NOTHING, "without appendonly a server loads no log"
 

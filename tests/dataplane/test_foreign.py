@@ -9,7 +9,8 @@ import pytest
 from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import BUS_PORT, NODE_TIMEOUT_MS, PORT, Fleet
-from valkeyctl.dataplane import Member, errors
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.model import Member
 
 SPEC = scenes.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS)
 

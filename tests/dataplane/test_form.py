@@ -9,7 +9,11 @@ import pytest
 from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
-from valkeyctl.dataplane import COMMANDS_NEEDED, COMMANDS_NEEDED_SINCE_9, Credentials, Member, Role, Spec, parse_layout
+from valkeyctl.dataplane.client import Credentials
+from valkeyctl.dataplane.cluster.apply import COMMANDS_NEEDED, COMMANDS_NEEDED_SINCE_9
+from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.slots import parse_layout
+from valkeyctl.dataplane.view import Role
 
 
 @pytest.mark.parametrize(("shards", "replicas"), [(3, 1), (6, 2), (1, 0), (3, 0)])

@@ -7,7 +7,9 @@ import pytest
 from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
-from valkeyctl.dataplane import Member, View, errors
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.view import View
 
 SPEC = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS)
 # Steps that forming 3 shards with a replica each takes when they are taken one by one: 3 config epochs, 3 assignments,

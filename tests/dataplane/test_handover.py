@@ -14,12 +14,15 @@ from tests.dataplane import scenes
 from tests.dataplane.follower import writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from tests.dataplane.writer import Writer
-from valkeyctl.dataplane import Member, Plan, Progress, Spec, Steps, View, errors
-from valkeyctl.dataplane.apply import apply
-from valkeyctl.dataplane.converge import AGAIN, converge
-from valkeyctl.dataplane.plan import plan
-from valkeyctl.dataplane.plan_roles import leaving_primaries, plan_retreat, plan_roles
-from valkeyctl.dataplane.steps import HandOver
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.cluster.apply import apply
+from valkeyctl.dataplane.cluster.plan import Plan, Steps, plan
+from valkeyctl.dataplane.cluster.reconcile import AGAIN, converge
+from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_retreat, plan_roles
+from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.progress import Progress
+from valkeyctl.dataplane.steps import Switchover
+from valkeyctl.dataplane.view import View
 
 SPEC = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
 WANTED = replace(SPEC, primaries={0: 1, 1: 1, 2: 1})
@@ -98,7 +101,7 @@ def test_a_handover_stopped_after_each_step_is_finished_by_the_next_run(line: st
 def test_a_handover_that_took_place_already_is_no_error(line: str) -> None:
     with Fleet(SPEC, line) as fleet:
         scenes.run_fresh(fleet)
-        apply(HandOver(Member(0, 0), Member(0, 1)), fleet.directory(), fleet.dialer)
+        apply(Switchover(Member(0, 0), Member(0, 1)), fleet.directory(), fleet.dialer)
 
 
 def await_busy(fleet: Fleet, member: Member) -> None:
@@ -127,7 +130,7 @@ def test_a_handover_that_servers_give_up_is_told_as_such_and_asked_for_again(lin
 
         def decide(spec: Spec, view: View) -> Plan:
             what = plan(spec, view)
-            if isinstance(what, Steps) and HandOver(heir, primary) in what.actions:
+            if isinstance(what, Steps) and Switchover(heir, primary) in what.actions:
                 called_for.append(what)
                 # Called for by two looks, it is carried out.
                 if len(called_for) == 2:
@@ -136,7 +139,7 @@ def test_a_handover_that_servers_give_up_is_told_as_such_and_asked_for_again(lin
             return what
 
         def listen(progress: Progress) -> None:
-            told.extend(step.message for step in progress.new if step.step_type is HandOver)
+            told.extend(step.message for step in progress.new if step.step_type is Switchover)
             if busy.ident and not busy.is_alive():
                 fleet.ask(heir, "CONFIG", "SET", "cluster-manual-failover-timeout", 5000)
 

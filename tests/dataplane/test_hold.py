@@ -12,19 +12,20 @@ import valkey
 from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import Fleet
-from valkeyctl.dataplane import Credentials, Member, Spec, View
-from valkeyctl.dataplane.converge import converge
-from valkeyctl.dataplane.holding import (
+from valkeyctl.dataplane.client import Credentials
+from valkeyctl.dataplane.cluster.observe import TIMEOUT_S
+from valkeyctl.dataplane.cluster.pause import (
     COMMANDS_NEEDED_TO_HOLD,
     disk_troubles,
     hold_writes,
+    plan_pause,
     release_writes,
     tell_settings,
 )
-from valkeyctl.dataplane.observe import TIMEOUT_S
-from valkeyctl.dataplane.plan import Plan
-from valkeyctl.dataplane.plan_pause import plan_pause
-from valkeyctl.dataplane.view import Role
+from valkeyctl.dataplane.cluster.plan import Plan
+from valkeyctl.dataplane.cluster.reconcile import converge
+from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.view import Role, View
 
 LOG = {"appendonly": "yes", "appendfsync": "everysec"}
 AT_REST = {"cluster-replica-no-failover": "yes", "shutdown-on-sigterm": "default"}

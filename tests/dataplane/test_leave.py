@@ -12,7 +12,8 @@ from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.background import Background
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
-from valkeyctl.dataplane import Member, Spec, parse_layout
+from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.slots import parse_layout
 
 
 def declared(shards: int, layout: dict[int, str]) -> Spec:

@@ -6,10 +6,10 @@ import threading
 
 from tests.dataplane import scenes
 from tests.dataplane.servers import Fleet
-from valkeyctl.dataplane import Member
+from valkeyctl.dataplane.client import Reply, Session
 from valkeyctl.dataplane.errors import NoAnswer, Unreachable
-from valkeyctl.dataplane.links import Links
-from valkeyctl.dataplane.session import Reply, Session
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.pool import ConnectionPool
 
 MEMBER = Member(0, 0)
 
@@ -30,7 +30,7 @@ def test_a_talk_that_was_given_up_leaves_the_next_one_alone(line: str) -> None:
             threads[0].join(10)
             return session.ask([("PING",)])
 
-        with Links(fleet.dialer, timeout_s=1, max_parallel=8) as links:
+        with ConnectionPool(fleet.dialer, timeout_s=1, max_parallel=8) as links:
             assert isinstance(links.each(fleet.directory(), given_up)[MEMBER], NoAnswer)
             assert links.each(fleet.directory(), next_one) == {MEMBER: [b"PONG"]}
             assert not threads[0].is_alive()

@@ -13,17 +13,17 @@ from tests.dataplane import scenes
 from tests.dataplane.killing import Killer
 from tests.dataplane.test_scale import fill
 from tests.dataplane.writer import Writer
-from tests.integration.lifecycle.test_pausing import prepare, scale, takes_writes, told_agents
-from tests.integration.lifecycle.test_topology import REPLICAS, SHARDS, Scene, running
+from tests.integration.operations.test_pause import prepare, scale, takes_writes, told_agents
+from tests.integration.providers.test_slots import REPLICAS, SHARDS, Scene, running
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.dataplane import Member
-from valkeyctl.lifecycle import paused as resting
-from valkeyctl.lifecycle import pausing
-from valkeyctl.lifecycle.topology import TopologyProvider
+from valkeyctl.dataplane.model import Member
+from valkeyctl.operations import pause
+from valkeyctl.operations import paused as resting
+from valkeyctl.providers.slots import TopologyProvider
 
 #: All that is written on the way, to the servers and to Kubernetes, but for the StatefulSets.
 WRITES = {
-    pausing: ("tell_paused", "write_status", "tell_settings", "hold_writes", "release_writes"),
+    pause: ("tell_paused", "write_status", "tell_settings", "hold_writes", "release_writes"),
     resting: ("write_status", "write_declared"),
 }
 
@@ -71,7 +71,7 @@ def test_killed_after_any_step_the_next_up_ends_it_and_nothing_is_lost(
     reverted: each line comes to every step, and so does each way to go on.
     """
     # No agents are here, who would bring members together that came back with new addresses.
-    monkeypatch.setattr(pausing, "WHOLE_S", 2.0)
+    monkeypatch.setattr(pause, "WHOLE_S", 2.0)
     killer = Killer()
     for module, names in WRITES.items():
         for name in names:

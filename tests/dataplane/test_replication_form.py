@@ -11,11 +11,15 @@ from tests.dataplane import datasets
 from tests.dataplane.datasets import FIRST, SECOND, THIRD, Dataset, spec_of
 from tests.dataplane.scenes import Told
 from tests.dataplane.servers import NEWEST, PORT
-from valkeyctl.dataplane import Credentials, Done, Member, Phase, Unreachable, Why, errors
-from valkeyctl.dataplane.model import Address
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.client import Credentials
+from valkeyctl.dataplane.cluster.conditions import Phase
+from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.plan import Done
 from valkeyctl.dataplane.replication.apply import COMMANDS_NEEDED, apply
-from valkeyctl.dataplane.replication.report import report
-from valkeyctl.dataplane.replication.steps import Announce, HandOver, Promote
+from valkeyctl.dataplane.replication.conditions import report
+from valkeyctl.dataplane.replication.plan import Announce, Promote, Switchover
+from valkeyctl.dataplane.view import Unreachable, Why
 
 
 @core_on("9.1")
@@ -128,7 +132,7 @@ def test_each_of_the_commands_named_is_needed(missing: str) -> None:
         dataset.await_link(SECOND, to=FIRST)
         dataset.await_listing(FIRST, SECOND)
         steps = (
-            HandOver(FIRST, SECOND, Address(dataset.servers[SECOND].host, PORT)),
+            Switchover(FIRST, SECOND, Address(dataset.servers[SECOND].host, PORT)),
             Announce(SECOND),
             Promote(SECOND),
         )

@@ -8,11 +8,10 @@ from tests.dataplane import datasets
 from tests.dataplane.datasets import FIRST, SECOND, THIRD, Dataset, Writer, spec_of
 from tests.dataplane.scenes import Told
 from tests.dataplane.servers import PORT
+from valkeyctl.dataplane.plan import Round
 from valkeyctl.dataplane.replication.apply import apply
-from valkeyctl.dataplane.replication.plan import plan
-from valkeyctl.dataplane.replication.steps import AbortHandOver, HandOver
-from valkeyctl.dataplane.replication.view import Handover
-from valkeyctl.dataplane.rounds import Round
+from valkeyctl.dataplane.replication.model import SwitchoverState
+from valkeyctl.dataplane.replication.plan import AbortSwitchover, Switchover, plan
 
 
 @pytest.mark.core
@@ -54,7 +53,7 @@ def test_a_handover_asked_for_twice_is_one(line: str) -> None:
         what = datasets.what_next(dataset, spec)
         assert isinstance(what, Round)
         (step,) = what.actions
-        assert isinstance(step, HandOver)
+        assert isinstance(step, Switchover)
         for _ in range(3):
             apply(step, dataset.directory(), dataset.dialer)
         assert datasets.primary_of(dataset, datasets.run(dataset, spec), spec) == SECOND
@@ -66,7 +65,7 @@ def test_a_replica_that_is_not_in_sync_gets_no_role(line: str) -> None:
         dataset.ask(SECOND, "REPLICAOF", "127.0.0.1", 1)
         what = datasets.what_next(dataset, spec_of(1, formed=True, primary=1))
         assert isinstance(what, Round)
-        assert not any(isinstance(step, HandOver) for step in what.actions)
+        assert not any(isinstance(step, Switchover) for step in what.actions)
 
 
 @pytest.mark.parametrize("by", ["us", "itself"])
@@ -81,14 +80,14 @@ def test_a_handover_that_does_not_end_is_given_up(line: str, by: str) -> None:
         timeout = ["TIMEOUT", 5000] if by == "itself" else []
         dataset.ask(FIRST, "FAILOVER", "TO", dataset.servers[SECOND].host, PORT, *timeout)
         view = datasets.look(dataset)
-        assert view.nodes[FIRST].handover is Handover.WAITING
+        assert view.nodes[FIRST].handover is SwitchoverState.WAITING
         what = plan(dataset.spec, view)
         assert isinstance(what, Round)
-        assert what.actions == (AbortHandOver(FIRST),)
+        assert what.actions == (AbortSwitchover(FIRST),)
         if by == "us":
             apply(what.actions[0], dataset.directory(), dataset.dialer)
         assert dataset.ask(FIRST, "SET", "b", "1")
         dataset.servers[SECOND].thaw()
         assert datasets.primary_of(dataset, datasets.run(dataset)) == FIRST
-        apply(AbortHandOver(FIRST), dataset.directory(), dataset.dialer)
+        apply(AbortSwitchover(FIRST), dataset.directory(), dataset.dialer)
         assert dataset.holds(SECOND, {**keys, "b": "1"})

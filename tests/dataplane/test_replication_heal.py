@@ -17,9 +17,9 @@ from tests.dataplane.scenes import Told
 from tests.dataplane.servers import NEWEST, PORT, new_address
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.replication.converge import converge
-from valkeyctl.dataplane.replication.steps import Demote, Promote
-from valkeyctl.dataplane.rounds import Round
+from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.replication.apply import converge
+from valkeyctl.dataplane.replication.plan import Demote, Promote
 
 SNAPSHOTS = {"save": "3600 1000000"}
 LOG = {"appendonly": "yes", "appendfsync": "always"}

@@ -14,10 +14,13 @@ from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.dataplane.test_weigh import fill
-from valkeyctl.dataplane import Member, Spec, View, errors, planned_layout
-from valkeyctl.dataplane.converge import converge
-from valkeyctl.dataplane.plan import plan
-from valkeyctl.dataplane.room_check import RoomCheck
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.cluster.capacity_check import CapacityCheck
+from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.cluster.reconcile import converge
+from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.slots import planned_layout
+from valkeyctl.dataplane.view import View
 
 LIMIT = 20 << 20
 LONG_S = 120.0
@@ -45,7 +48,7 @@ def fleet_info(fleet: Fleet, shard: int) -> dict[str, str]:
 
 
 def run(fleet: Fleet, spec: Spec, warned: list[str], **settings: str) -> View:
-    check = RoomCheck(fleet.dialer, settings, warned.append)
+    check = CapacityCheck(fleet.dialer, settings, warned.append)
     return converge(
         spec,
         fleet.directory,

@@ -12,21 +12,13 @@ from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.follower import Written, writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
-from valkeyctl.dataplane import (
-    COMMANDS_NEEDED,
-    COMMANDS_NEEDED_SINCE_9,
-    Credentials,
-    Layout,
-    Member,
-    Migration,
-    Spec,
-    View,
-    errors,
-    moving,
-    parse_layout,
-    planned_layout,
-)
-from valkeyctl.dataplane.slots import slots_moved
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.client import Credentials
+from valkeyctl.dataplane.cluster import migrate
+from valkeyctl.dataplane.cluster.apply import COMMANDS_NEEDED, COMMANDS_NEEDED_SINCE_9
+from valkeyctl.dataplane.model import Member, Migration, Spec
+from valkeyctl.dataplane.slots import Layout, parse_layout, planned_layout, slots_moved
+from valkeyctl.dataplane.view import View
 
 LONG_S = 120.0
 #: Method, on a line of servers that has it.
@@ -146,7 +138,7 @@ def killed_at(monkeypatch: pytest.MonkeyPatch, fleet: Fleet, spec: Spec, phase: 
         raise Killed
 
     with monkeypatch.context() as patch:
-        patch.setattr(moving._Work, phase, die)
+        patch.setattr(migrate._Work, phase, die)
         with pytest.raises(Killed):
             scenes.run(fleet, spec)
 

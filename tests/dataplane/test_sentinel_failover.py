@@ -15,10 +15,11 @@ from tests.dataplane.background import Background
 from tests.dataplane.scenes import Told
 from tests.dataplane.sentinels import APPLICATION, Dataset
 from tests.timeouts import TIMEOUT_S
-from valkeyctl.dataplane import DirectDialer, Member, errors
-from valkeyctl.dataplane.sentinel.handing import move
-from valkeyctl.dataplane.sentinel.word import Word, word_of
-from valkeyctl.dataplane.session import Session
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.client import DirectDialer, Session
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.sentinel.apply import move
+from valkeyctl.dataplane.sentinel.state import ReportedPrimary, word_of
 
 FIRST, SECOND, THIRD = Member(0, 0), Member(0, 1), Member(0, 2)
 
@@ -105,13 +106,13 @@ def test_in_a_failover_their_word_is_for_whom_they_have_promoted(dataset: Datase
         spec = dataset.spec
         dataset.run(spec)
         dataset.servers[FIRST].kill()
-        word, promoting = Word(decides=True, primary=FIRST), True
+        word, promoting = ReportedPrimary(decides=True, primary=FIRST), True
         while promoting and word.primary == FIRST:
             told = dataset.look(spec).sentinels
             word = word_of(spec, told)
             promoting = not any(o.monitored and o.monitored.failover_state == "reconf_slaves" for o in told.values())
         promoted = next(member for member in (SECOND, THIRD) if dataset.role(member) == "master")
-        assert word == Word(decides=True, primary=promoted)
+        assert word == ReportedPrimary(decides=True, primary=promoted)
 
 
 @core_on("8.1")

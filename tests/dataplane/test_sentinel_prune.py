@@ -7,7 +7,7 @@ import pytest
 from tests.core import core_on
 from tests.dataplane.scenes import Told
 from tests.dataplane.sentinels import NAME, Dataset, fixed_id, resized
-from valkeyctl.dataplane import Member
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import sentinel
 
 FIRST, EXTRA = Member(0, 0), Member(0, 7)

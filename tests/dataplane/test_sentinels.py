@@ -9,8 +9,8 @@ import pytest
 from tests.core import core_on
 from tests.dataplane.scenes import Told
 from tests.dataplane.sentinels import NAME, PARAMETERS, WATCHER, Dataset
-from valkeyctl.dataplane import Member
-from valkeyctl.dataplane.sentinel.report import report
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.sentinel.conditions import report
 
 FIRST, SECOND = Member(0, 0), Member(0, 1)
 

@@ -9,11 +9,13 @@ import pytest
 from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import LINES, NODE_TIMEOUT_MS, Fleet
-from valkeyctl.dataplane import Member, Phase, Plan, Spec, Steps, View, errors
-from valkeyctl.dataplane.converge import converge
-from valkeyctl.dataplane.plan import plan
-from valkeyctl.dataplane.report import report
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.cluster.conditions import Phase, report
+from valkeyctl.dataplane.cluster.plan import Plan, Steps, plan
+from valkeyctl.dataplane.cluster.reconcile import converge
+from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.steps import TakeOver
+from valkeyctl.dataplane.view import View
 
 SPEC = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
 

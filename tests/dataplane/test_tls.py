@@ -13,7 +13,9 @@ import pytest
 
 from tests.certificates import Authority
 from tests.dataplane.servers import new_address
-from valkeyctl.dataplane import Credentials, DirectDialer, Endpoint, Member, errors
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.client import Credentials, DirectDialer
+from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.tls import Certificates
 
 pytestmark = pytest.mark.core

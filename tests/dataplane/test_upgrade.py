@@ -11,11 +11,11 @@ from tests.dataplane import scenes
 from tests.dataplane.killing import Killer
 from tests.dataplane.test_scale import fill
 from tests.dataplane.writer import Writer
-from tests.integration.lifecycle.test_rollout import Stage, prepared, stages
-from tests.integration.lifecycle.test_upgrade_and_scale import NEW, declare_newer, lines
+from tests.integration.operations.test_rollout import Stage, prepared, stages
+from tests.integration.operations.test_upgrade_and_scale import NEW, declare_newer, lines
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.lifecycle.account import Account
-from valkeyctl.lifecycle.prepare import PrepareProvider
+from valkeyctl.operations.progress import ProgressReporter
+from valkeyctl.providers.preflight import PrepareProvider
 
 SHARDS, MOST_KILLS = 3, 100
 
@@ -30,9 +30,9 @@ def may_be_taken_back(stage: Stage, *, volumes: bool) -> bool:
 def test_an_upgrade_that_is_killed_after_each_step_is_finished_and_loses_nothing(
     fake: FakeApi, monkeypatch: pytest.MonkeyPatch, *, volumes: bool
 ) -> None:
-    killer, keep, taken = Killer(), Account.keep, list[str]()
+    killer, keep, taken = Killer(), ProgressReporter.keep, list[str]()
 
-    def keep_as_a_step(account: Account, told: Sequence[str]) -> None:
+    def keep_as_a_step(account: ProgressReporter, told: Sequence[str]) -> None:
         keep(account, told)
         taken.extend(told)
         if told:
@@ -40,7 +40,7 @@ def test_an_upgrade_that_is_killed_after_each_step_is_finished_and_loses_nothing
 
     for stage in stages(fake, SHARDS, 1, "8.1", volumes=volumes):
         keys, layout = fill(stage.fleet), stage.outs["layout"]
-        monkeypatch.setattr(Account, "keep", keep_as_a_step)
+        monkeypatch.setattr(ProgressReporter, "keep", keep_as_a_step)
         declare_newer(stage, SHARDS)
         up = partial(stage.update, workload_revision=NEW, version="9.1.2", persistent=volumes)
         with Writer(stage.fleet) as writer:

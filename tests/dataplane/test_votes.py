@@ -7,9 +7,9 @@ import time
 from tests.dataplane import scenes
 from tests.dataplane.follower import writing
 from tests.dataplane.servers import Fleet
-from valkeyctl.dataplane import Member
-from valkeyctl.dataplane.apply import apply
-from valkeyctl.dataplane.steps import HandOver
+from valkeyctl.dataplane.cluster.apply import apply
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.steps import Switchover
 
 SPEC = scenes.spec_of(3, 1, node_timeout_ms=5000, formed=True)
 
@@ -25,7 +25,7 @@ def test_a_handover_whose_request_for_votes_is_lost_is_asked_for_again_at_once(l
                 for voter in voters:
                     fleet.ask(heir, "DEBUG", "CLUSTERLINK", "KILL", "to", voter)
                 began = time.monotonic()
-                apply(HandOver(heir, primary), fleet.directory(), fleet.dialer)
+                apply(Switchover(heir, primary), fleet.directory(), fleet.dialer)
                 took_s = time.monotonic() - began
                 assert fleet.ask(heir, "ROLE")[0] == "master"
             assert written.errors == []

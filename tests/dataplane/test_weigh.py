@@ -10,21 +10,16 @@ import pytest
 from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
-from valkeyctl.dataplane import (
-    COMMANDS_NEEDED,
-    Credentials,
-    Member,
-    SlotSet,
-    Spec,
-    plan_moves,
-    planned_layout,
-    progress,
-)
-from valkeyctl.dataplane.knowledge import Knowledge
-from valkeyctl.dataplane.links import Links
-from valkeyctl.dataplane.slots import union
-from valkeyctl.dataplane.weigh import giving, weigh
-from valkeyctl.dataplane.weight import MB, Weight
+from valkeyctl.dataplane import progress
+from valkeyctl.dataplane.client import Credentials
+from valkeyctl.dataplane.cluster import rebalance
+from valkeyctl.dataplane.cluster.apply import COMMANDS_NEEDED
+from valkeyctl.dataplane.cluster.migrate import giving, weigh
+from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.pool import ConnectionPool
+from valkeyctl.dataplane.progress import MB, Weight
+from valkeyctl.dataplane.slots import SlotSet, planned_layout, union
 
 THREE = Spec("t", 3, 0, planned_layout(3), formed=True, node_timeout_ms=NODE_TIMEOUT_MS)
 FOUR = replace(THREE, shards=4, layout=planned_layout(4, THREE.layout))
@@ -46,8 +41,8 @@ def fill(fleet: Fleet, shard: int, slots: SlotSet, count: int) -> None:
 
 
 def weighed(fleet: Fleet, spec: Spec) -> Weight:
-    k = Knowledge(spec, scenes.look(fleet, spec))
-    with Links(fleet.dialer, timeout_s=LONG_S, max_parallel=8) as links:
+    k = ClusterState(spec, scenes.look(fleet, spec))
+    with ConnectionPool(fleet.dialer, timeout_s=LONG_S, max_parallel=8) as links:
         return weigh(links, giving(k), fleet.directory())
 
 
@@ -84,9 +79,9 @@ def test_of_shards_that_leave_all_is_counted_and_who_is_silent_or_says_no_is_unk
         assert found.size_of(THREE.layout[2]) == 0
         assert_about(sum(found.sizes.values()), 150)
 
-        k = Knowledge(two, scenes.look(fleet, two))
+        k = ClusterState(two, scenes.look(fleet, two))
         fleet.servers[Member(2, 0)].freeze()
-        with Links(fleet.dialer, timeout_s=LONG_S, max_parallel=8) as links:
+        with ConnectionPool(fleet.dialer, timeout_s=LONG_S, max_parallel=8) as links:
             found = weigh(links, giving(k), fleet.directory())
         fleet.servers[Member(2, 0)].thaw()
         assert found.unknown == THREE.layout[2]
@@ -96,7 +91,7 @@ def test_of_shards_that_leave_all_is_counted_and_who_is_silent_or_says_no_is_unk
         for member in THREE.members:
             fleet.ask(member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "-@all", *(f"+{n}" for n in names))
         fleet.login = Credentials("op", "secret")
-        with Links(fleet.dialer, timeout_s=LONG_S, max_parallel=8) as links:
+        with ConnectionPool(fleet.dialer, timeout_s=LONG_S, max_parallel=8) as links:
             found = weigh(links, giving(k), fleet.directory())
         assert found.unknown == union(THREE.layout[1:])
         assert found.keys == {}
@@ -104,8 +99,8 @@ def test_of_shards_that_leave_all_is_counted_and_who_is_silent_or_says_no_is_unk
 
 def test_progress_tells_slots_and_bytes_and_the_time_left(line: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """In small pieces, each of which is told."""
-    monkeypatch.setattr(plan_moves, "MOST_KEYS_AT_ONCE", 50)
-    monkeypatch.setattr(plan_moves, "MOST_OPEN", 256)
+    monkeypatch.setattr(rebalance, "MOST_KEYS_AT_ONCE", 50)
+    monkeypatch.setattr(rebalance, "MOST_OPEN", 256)
     monkeypatch.setattr(progress, "WEIGH_AFTER_S", 0.0)
     monkeypatch.setattr(progress, "TOLD_EVERY_S", 0.0)
     with Fleet(THREE, line) as fleet:

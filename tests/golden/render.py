@@ -13,7 +13,7 @@ import yaml
 from components import ManagedProvider, Namespace, make_all
 from settings import Settings, parse
 from tests.unit.components.recording import Program, record
-from valkeyctl.lifecycle.bundle import Bundle
+from valkeyctl.providers.agent_bundle import Bundle
 
 SPECS = Path(__file__).parent / "specs"
 MANIFESTS = Path(__file__).parent / "manifests"

@@ -1,4 +1,5 @@
-"""The sidecar in each Pod: it gates the server's start, reports its status, and repairs faults and config drift.
+"""The agent: a sidecar that gates the server's start, answers probes, syncs config, reconciles and fails over.
 
-The Kubernetes client and the planners are imported only after the server has started (ADR 0051).
+Modules that are needed before the server starts must import quickly. The Kubernetes client and the planners are
+imported only once the server runs (ADR 0051).
 """

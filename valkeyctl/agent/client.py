@@ -16,7 +16,7 @@ from typing import Any, cast
 from valkey import exceptions
 from valkey._parsers import _RESP2Parser  # pyright: ignore[reportPrivateUsage]  # valkey-py is pinned exactly
 
-from valkeyctl.dataplane.dial import SocketConnection
+from valkeyctl.dataplane.client import SocketConnection
 
 Command = Sequence[str | int | bytes]
 Secure = Callable[[socket.socket], socket.socket]
@@ -38,7 +38,7 @@ class ErrorReply:
 Reply = bytes | int | None | ErrorReply | list["Reply"]
 
 
-class Nonsense(Exception):  # noqa: N818
+class MalformedReply(Exception):  # noqa: N818
     """A reply that is not valid RESP, or that has an unexpected type."""
 
 
@@ -90,7 +90,7 @@ class Link:
     def ask(self, *commands: Command) -> list[Reply]:
         """Send the commands as one pipeline and return their replies in order, error replies included.
 
-        Raises TimeoutError or ConnectionResetError, in which case the commands may have run, and Nonsense.
+        Raises TimeoutError or ConnectionResetError, in which case the commands may have run, and MalformedReply.
         """
         self.tell(*commands)
         with _translated_errors():
@@ -152,9 +152,9 @@ def connected(
 
 
 def fields_of(reply: Reply) -> dict[str, str]:
-    """Return the `name:value` lines of a reply to INFO. Raises Nonsense if the reply is not a string."""
+    """Return the `name:value` lines of a reply to INFO. Raises MalformedReply if the reply is not a string."""
     if not isinstance(reply, bytes):
-        raise Nonsense("a reply of another kind than was asked for")
+        raise MalformedReply("a reply of another kind than was asked for")
     pairs = (line.partition(":") for line in reply.decode(errors="replace").splitlines())
     return {name: value.strip() for name, colon, value in pairs if colon}
 
@@ -169,7 +169,7 @@ def _translated_errors() -> Generator[None]:
     except exceptions.ConnectionError as error:
         raise ConnectionResetError(f"the server hung up: {error}") from error
     except (exceptions.InvalidResponse, ValueError) as error:
-        raise Nonsense("a reply of an unknown kind") from error
+        raise MalformedReply("a reply of an unknown kind") from error
 
 
 def _open_tcp(address: str, port: int, timeout_s: float) -> socket.socket:

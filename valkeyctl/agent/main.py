@@ -1,7 +1,4 @@
-"""The agent's process: makes the parts, runs each in a thread, and ends when it is asked to or when one of them fails.
-
-What is imported here is light, since the server waits for it; the leader and the settings follow once the server runs.
-"""
+"""Entry point of the agent, and the wiring of a cluster member's agent."""
 
 from __future__ import annotations
 
@@ -10,26 +7,26 @@ import sys
 import threading
 import time
 
-from valkeyctl.agent import http, letters
-from valkeyctl.agent.asked import Asked
-from valkeyctl.agent.body import Body
-from valkeyctl.agent.disk import Unreadable
-from valkeyctl.agent.door import Door
-from valkeyctl.agent.environment import Environment, read_environment
-from valkeyctl.agent.gate import Gate
-from valkeyctl.agent.handover import Handover
-from valkeyctl.agent.kept import Kept
-from valkeyctl.agent.last_copy import LastCopy
-from valkeyctl.agent.letters import Letters, NotOurs
-from valkeyctl.agent.logs import Log
-from valkeyctl.agent.peers import Peers
-from valkeyctl.agent.promotion import Promotion
-from valkeyctl.agent.runtime import Part, Runtime
-from valkeyctl.agent.state import ServerState
-from valkeyctl.agent.tale import Tale
-from valkeyctl.agent.telling import Telling
-from valkeyctl.agent.upstream import Upstream
+from valkeyctl.agent import http, peers
+from valkeyctl.agent.base import BaseAgent
+from valkeyctl.agent.config.files import AppliedConfig
+from valkeyctl.agent.datadir import Unreadable
+from valkeyctl.agent.env import Environment, Log, read_environment
+from valkeyctl.agent.failover.cluster_takeover import Promotion, Upstream
+from valkeyctl.agent.ipc import IpcChannel
+from valkeyctl.agent.member_status import MemberStatus
+from valkeyctl.agent.monitor import ServerState
+from valkeyctl.agent.peers import NotOurs, PeerApi, Peers
+from valkeyctl.agent.prestop import LastCopy, Switchover
+from valkeyctl.agent.runtime import Part, Runtime, ShutdownSignal
+from valkeyctl.agent.self_report import StatusReporter
+from valkeyctl.agent.startup_gate import StartupGate
 from valkeyctl.kube.labels import CLUSTER
+
+# The agent's process: makes the parts, runs each in a thread, and ends when it is asked to or when one of them fails.
+#
+# What is imported here is light, since the server waits for it; the leader and the settings follow once the server
+# runs.
 
 SETTINGS_LATER_S = 10.0
 """The settings that the server starts with are fresh, but for the file that it loads; who heals comes first."""
@@ -39,25 +36,27 @@ END_S = 2.0
 """How long who leads has to give the Lease back. Nobody else is waited for: a Pod that is replaced waits for this."""
 
 
-class Agent(Body):
+class Agent(BaseAgent):
     """All parts of one agent of a cluster's, connected."""
 
     def __init__(self, environment: Environment, log: Log) -> None:
         """Raises OSError when the port or the shared volume can't be used."""
         super().__init__(environment, log)
         files = self.files
-        self.upstream = Upstream(Kept(environment.run), self.watch, self.server_at, self.own_server, log)
-        self.holds = self.gate = Gate(environment, self.watch, files.rules, self.upstream, log)
-        self.telling = Telling(environment, self.watch, files.tale, lambda: self.gate.held)
-        self.letters = Letters(environment, files.passwords, Tale.decode)
+        self.upstream = Upstream(AppliedConfig(environment.run), self.watch, self.server_at, self.own_server, log)
+        self.holds = self.gate = StartupGate(environment, self.watch, files.rules, self.upstream, log)
+        self.telling = StatusReporter(environment, self.watch, files.tale, lambda: self.gate.held)
+        self.letters = PeerApi(environment, files.passwords, MemberStatus.decode)
         self.others = self.peers = Peers(environment, self.letters, self.telling.or_nothing, log)
         self.promotion = Promotion(
             self.watch, self.telling, self.peers, log, connect=self.own_server, rules=files.rules
         )
         last_copy = LastCopy(environment, self.watch.look_again, self.api, log)
-        self.handover = Handover(Door(environment.run / "handover"), self.watch, self.server_at, log, last_copy.wait)
+        self.handover = Switchover(
+            IpcChannel(environment.run / "handover"), self.watch, self.server_at, log, last_copy.wait
+        )
         self.watch.listeners += [self.gate.listen, self.telling.note, self.promotion.note, self._read_table]
-        self.web = self.open({letters.PATH: self._hear, "/may-end": last_copy.answer})
+        self.web = self.open({peers.PATH: self._hear, "/may-end": last_copy.answer})
         # What a server that ran here before knew of its peers' addresses.
         self.peers.read_table(files.node_table())
 
@@ -73,7 +72,7 @@ class Agent(Body):
 
     def make_leader(self, runtime: Runtime) -> Part:
         """See `Body.make_leader`."""
-        from valkeyctl.agent.leader import Leader  # noqa: PLC0415
+        from valkeyctl.agent.reconcile.leader import Leader  # noqa: PLC0415
 
         return Leader(runtime, api=self.api)
 
@@ -97,13 +96,13 @@ class Agent(Body):
         return self.letters.answer(theirs.member, nonce, self.gate.promise(own, theirs))
 
 
-def agent_of(environment: Environment, log: Log) -> Body:
+def agent_of(environment: Environment, log: Log) -> BaseAgent:
     """The agent for the architecture of the instance. Raises OSError when the port or the volume can't be used."""
     if environment.architecture == CLUSTER:
         return Agent(environment, log)
-    from valkeyctl.agent.dataset.agent import DatasetAgent  # noqa: PLC0415 - a cluster's agent has no use for it
+    from valkeyctl.agent.replication.main import ReplicationAgent  # noqa: PLC0415 - a cluster's agent has no use for it
 
-    return DatasetAgent(environment, log)
+    return ReplicationAgent(environment, log)
 
 
 def main() -> None:
@@ -114,7 +113,7 @@ def main() -> None:
     threading.stack_size(512 << 10)
     agent = agent_of(environment, log)
     threads = agent.threads
-    asked = Asked(threads.stopping)
+    asked = ShutdownSignal(threads.stopping)
     agent.start()
     cpu_s = round(time.process_time(), 3)
     log.info("agent", f"{environment.member} of {environment.instance} is up", cpu_s=cpu_s)

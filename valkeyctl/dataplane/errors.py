@@ -1,33 +1,39 @@
-"""What can go wrong on the data plane, told to a person.
-
-    ValkeyctlError              what is wrong, where, and what to do; never a secret; printed without a traceback
-    ├── InvalidSlots            a text isn't a slot set, or a layout doesn't cover every slot exactly once
-    ├── Unreachable             no talk with a server was possible, or it broke off
-    │   ├── ConnectFailed       the name or the route is unknown, the tunnel failed, the server hung up
-    │   │   └── NotListening    nobody listens there: the server isn't running, or not yet
-    │   ├── NoAnswer            it was silent until the deadline
-    │   └── NotUnderstood       what answers there doesn't speak the protocol, or not with a server of a cluster
-    ├── Refused                 the server answered that we may not
-    │   ├── AuthFailed          user or password are wrong, missing, or not expected
-    │   └── RightMissing        the user lacks the right to a command
-    ├── ErrorReply              the server answered with an error of its own
-    │   └── Loading             it still reads its dataset from disk; it is live, and not ready
-    ├── Blocked                 nothing can go on without a person's decision
-    ├── DeadlineExceeded        the declared state wasn't reached in time; says who and what is missing
-    └── Interrupted             the caller took back the permission to go on; whatever was done is safe to resume from
-
-The records of the same names that `observe` and `plan` return (`view.Unreachable`, `plan.Blocked`) are values about one
-node or one plan; the classes here are raised, and are reached as `errors.Unreachable` and so on.
-"""
+"""Errors of the data plane."""
 
 # ruff: noqa: N818  (names read as what happened, as in the tree above)
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from enum import Enum, auto
 
-if TYPE_CHECKING:
-    from valkeyctl.dataplane.steps import WaitReason
+
+class WaitReason(Enum):
+    """The cause of a `Wait`. Only causes that a caller handles differently have their own value."""
+
+    OTHER = auto()
+    POD_MISSING = auto()
+    """The member has no running Pod."""
+    REPLICA_SYNC = auto()
+    """A replica has not finished synchronizing with its primary."""
+    PRIMARY_UNDECIDED = auto()
+    """The Sentinels or the holder of the primary Lease have not chosen a primary yet."""
+
+
+# What can go wrong on the data plane, told to a person.
+#
+# ValkeyctlError what is wrong, where, and what to do; never a secret; printed without a traceback ├── InvalidSlots a
+# text isn't a slot set, or a layout doesn't cover every slot exactly once ├── Unreachable no talk with a server was
+# possible, or it broke off │ ├── ConnectFailed the name or the route is unknown, the tunnel failed, the server hung up
+# │ │ └── NotListening nobody listens there: the server isn't running, or not yet │ ├── NoAnswer it was silent until the
+# deadline │ └── NotUnderstood what answers there doesn't speak the protocol, or not with a server of a cluster ├──
+# Refused the server answered that we may not │ ├── AuthFailed user or password are wrong, missing, or not expected │
+# └── RightMissing the user lacks the right to a command ├── ErrorReply the server answered with an error of its own │
+# └── Loading it still reads its dataset from disk; it is live, and not ready ├── Blocked nothing can go on without a
+# person's decision ├── DeadlineExceeded the declared state wasn't reached in time; says who and what is missing └──
+# Interrupted the caller took back the permission to go on; whatever was done is safe to resume from
+#
+# The records of the same names that `observe` and `plan` return (`view.Unreachable`, `plan.Blocked`) are values about
+# one node or one plan; the classes here are raised, and are reached as `errors.Unreachable` and so on.
 
 
 class ValkeyctlError(Exception):

@@ -1,4 +1,4 @@
-"""What is declared, and where its members are: members, endpoints, the specification of one instance."""
+"""Members, endpoints and the spec of a cluster, and how messages name them."""
 
 from __future__ import annotations
 
@@ -10,6 +10,9 @@ from typing import Literal
 
 from valkeyctl.dataplane.errors import InvalidSlots
 from valkeyctl.dataplane.slots import Layout, uncovered
+
+# ----------------------------------------------------------------------------------------------------------------------
+# What is declared, and where its members are: members, endpoints, the specification of one instance.
 
 MAX_SHARDS = 128
 MAX_REPLICAS = 5
@@ -194,3 +197,29 @@ def member_of_host(instance: str, host: str) -> Member | None:
     """
     match = re.fullmatch(rf"{re.escape(instance)}-s(\d+)-(\d+)", host.split(".", 1)[0])
     return Member(int(match[1]), int(match[2])) if match else None
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# How messages name a server, count, and are kept short. Imports nothing heavy: agents need it early (ADR 51).
+
+_LONGEST = 240
+
+
+def where(endpoint: Endpoint) -> str:
+    """How messages name a server: its Pod and its address."""
+    return f"{endpoint.pod} ({endpoint.address}:{endpoint.port})"
+
+
+def so_many(count: int, thing: str) -> str:
+    """`1 step`, `2 steps`. Pure."""
+    return f"{count} {thing}{'' if count == 1 else 's'}"
+
+
+def one_line(text: str, longest: int = _LONGEST) -> str:
+    """The text in one line, and of a long one as many whole words as fit. Pure."""
+    line = " ".join(text.split())
+    if len(line) <= longest:
+        return line
+    # What has no spaces can only be cut anywhere.
+    words = line[: longest + 1].rpartition(" ")[0] or line[:longest]
+    return f"{words.rstrip(',;: ')} …"

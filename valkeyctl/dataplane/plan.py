@@ -1,98 +1,157 @@
-"""What to do next: a pure function of what is declared and what was seen."""
+"""The result types of all planners: done, blocked, or the steps of one pass."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import ClassVar, Generic, Protocol, TypeAlias, TypeVar
 
-from valkeyctl.dataplane.findings import Findings
-from valkeyctl.dataplane.knowledge import Knowledge
-from valkeyctl.dataplane.model import Spec
-from valkeyctl.dataplane.plan_anew import start_anew
-from valkeyctl.dataplane.plan_forget import forget_the_gone
-from valkeyctl.dataplane.plan_guard import keep_to_ours
-from valkeyctl.dataplane.plan_handover import hand_over
-from valkeyctl.dataplane.plan_introduce import introduce_members, remind_of_slots
-from valkeyctl.dataplane.plan_leave import release_members
-from valkeyctl.dataplane.plan_members import await_members, await_service
-from valkeyctl.dataplane.plan_moves import move_slots
-from valkeyctl.dataplane.plan_open import close_open_slots
-from valkeyctl.dataplane.plan_replicas import attach_replicas
-from valkeyctl.dataplane.plan_slots import assign_slots, settle_claims
-from valkeyctl.dataplane.plan_timeout import end_the_wait
-from valkeyctl.dataplane.rounds import Blocked, Done, together
-from valkeyctl.dataplane.shards import decide_shards
+from valkeyctl.dataplane.errors import WaitReason
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
-from valkeyctl.dataplane.steps import Action, Step, Wait
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.steps import Action, CompletedStep, Wait
+
+# ----------------------------------------------------------------------------------------------------------------------
+# What a plan says, whatever it is about: all is done, a person is needed, or one round of steps to take now.
+
+IS_REPLACED = "its Pod is replaced, once a replica has its data"
+"""What is waited for where a server's endpoint is `leaving`."""
+
+
+class Planned(Protocol):
+    """A step of any kind: a frozen record that knows where it is carried out and describes itself.
+
+    `steps.AtMember` has all but the description, and says what the two times mean.
+    """
+
+    settles_in_s: ClassVar[float]
+    sure_in_s: ClassVar[float]
+
+    @property
+    def member(self) -> Member:
+        """Where it is carried out."""
+        ...
+
+    def describe(self) -> str:
+        """One line for a person."""
+        ...
+
+    def completed(self) -> CompletedStep:
+        """Return the record that reports this step as applied."""
+        ...
+
+    def __hash__(self) -> int: ...
+
+
+StepT = TypeVar("StepT", bound=Planned)
 
 
 @dataclass(frozen=True)
-class Steps:
-    """What to do now. Any part of it may be carried out and the rest left: the state in between is safe.
+class Done:
+    """The declared state is reached, on every node."""
 
-    `blocked` is what will be left for a person when all else is done. `to_move` are the slots that have yet to be
-    moved from one living shard to another.
+
+@dataclass(frozen=True)
+class Blocked:
+    """Nothing is left that may be done: `reason` says why in a sentence, `remedy` what a person can do.
+
+    `passes_in_s`: somebody else may put it right by then, without a person.
     """
 
-    steps: tuple[Step, ...]
+    reason: str
+    remedy: str
+    members: tuple[Member, ...] = ()
+    passes_in_s: float = 0.0
+
+
+@dataclass(frozen=True)
+class Round(Generic[StepT]):
+    """What to do now, and what to wait for. Any part of it may be carried out and the rest left: that is safe.
+
+    `blocked` is what will be left for a person when all else is done.
+    """
+
+    actions: tuple[StepT, ...]
+    waits: tuple[Wait, ...] = ()
     blocked: Blocked | None = None
-    to_move: SlotSet = EMPTY
-
-    @property
-    def actions(self) -> tuple[Action, ...]:
-        """What there is to do."""
-        return tuple(step for step in self.steps if not isinstance(step, Wait))
-
-    @property
-    def waits(self) -> tuple[Wait, ...]:
-        """What there is only to wait for."""
-        return tuple(step for step in self.steps if isinstance(step, Wait))
 
     def describe(self) -> tuple[str, ...]:
         """One line for a person per step."""
-        return tuple(step.describe() for step in self.steps)
+        return tuple(step.describe() for step in (*self.actions, *self.waits))
 
 
-Plan = Done | Blocked | Steps
+Plan: TypeAlias = Done | Blocked | Round[StepT]
 
 
-def plan(spec: Spec, view: View) -> Plan:
-    """What to do next to get from what was seen to what is declared. Pure and deterministic; Done at the goal.
+@dataclass(frozen=True)
+class PlanLine:
+    """One line of a plan in `status` or a preview. `text` is for display only; code uses the other fields.
 
-    Steps are those that can be taken from this view; after them the caller observes and plans again. What can't be
-    decided or repaired in one shard keeps nothing from being done in the others. Blocked only when nothing
-    else is left to do or to wait for.
+    `blocked` is set if the line reports why the plan cannot finish, and `wait_reason` if it reports a `Wait`.
     """
-    k = Knowledge(spec, view)
-    found = Findings()
-    if not keep_to_ours(k, found):
-        return _stopped(found)
-    shards = decide_shards(k)
-    await_members(k, found)
-    settle_claims(k, shards, found)
-    apart = start_anew(k, shards, found)
-    assign_slots(k, shards, found, apart=apart)
-    introduce_members(k, shards, found, apart=apart)
-    attach_replicas(k, shards, found)
-    forget_the_gone(k, shards, found)
-    close_open_slots(k, shards, found)
-    move_slots(k, shards, found)
-    release_members(k, shards, found)
-    agreed = remind_of_slots(k, shards, found)
-    await_service(k, found)
-    end_the_wait(k, found, settled=agreed and all(shard.primary is not None for shard in shards))
-    hand_over(k, shards, found)
-    blocked = together(found.problems) if found.problems else None
-    if found.actions or found.waits:
-        return Steps((*found.actions, *found.waits), blocked, found.to_move)
-    if blocked:
-        return blocked
-    return Steps(tuple(found.symptoms), to_move=found.to_move) if found.symptoms else Done()
+
+    text: str
+    blocked: Blocked | None = None
+    wait_reason: WaitReason | None = None
 
 
-def _stopped(found: Findings) -> Plan:
-    """What was found where the other rules may not go on. Who is blocked, and has nothing to do, isn't kept waiting."""
-    blocked = together(found.problems) if found.problems else None
-    if blocked and not found.actions:
-        return blocked
-    return Steps((*found.actions, *found.waits), blocked)
+@dataclass
+class Gathered(Generic[StepT]):
+    """What the rules of a plan found, filled by one rule after the other.
+
+    `actions` can be taken now. `waits` are for what comes about by itself. `symptoms` go away when all else is right,
+    so they keep nobody waiting who is blocked. `problems` are for a person.
+    """
+
+    actions: list[StepT] = field(default_factory=list[StepT])
+    waits: list[Wait] = field(default_factory=list[Wait])
+    symptoms: list[Wait] = field(default_factory=list[Wait])
+    problems: list[Blocked] = field(default_factory=list[Blocked])
+
+    def do(self, step: StepT) -> None:
+        """A step that can be taken now."""
+        self.actions.append(step)
+
+    def wait(self, member: Member, what: str, reason: WaitReason = WaitReason.OTHER) -> None:
+        """Something that comes about by itself."""
+        self.waits.append(Wait(member, what, reason))
+
+    def symptom(self, member: Member, what: str, reason: WaitReason = WaitReason.OTHER) -> None:
+        """Something that goes away when all else is right."""
+        self.symptoms.append(Wait(member, what, reason))
+
+    def refuse(self, reason: str, remedy: str, *members: Member) -> None:
+        """Something for a person."""
+        self.problems.append(Blocked(reason, remedy, members))
+
+    def plan(self) -> Plan[StepT]:
+        """What follows from all that was found: Blocked only when nothing else is left to do or to wait for."""
+        blocked = together(self.problems) if self.problems else None
+        if self.actions or self.waits:
+            return Round(tuple(self.actions), tuple(self.waits), blocked)
+        if blocked:
+            return blocked
+        return Round((), tuple(self.symptoms)) if self.symptoms else Done()
+
+
+def together(problems: Iterable[Blocked]) -> Blocked:
+    """Several problems as one, each reason, remedy and member once."""
+    distinct = list(dict.fromkeys(problems))
+    members = sorted({member for problem in distinct for member in problem.members})
+    remedies = dict.fromkeys(problem.remedy for problem in distinct if problem.remedy)
+    passes_in_s = min((problem.passes_in_s for problem in distinct), default=0.0)
+    return Blocked("; ".join(problem.reason for problem in distinct), " ".join(remedies), tuple(members), passes_in_s)
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# What the rules of a plan found, collected.
+
+
+@dataclass
+class PlanBuilder(Gathered[Action]):
+    """Filled by one rule after the other, in the order of the plan.
+
+    `to_move` are the slots that are with another living shard than they are to be.
+    """
+
+    to_move: SlotSet = EMPTY

@@ -1,4 +1,4 @@
-"""Slot arithmetic: sets of hash slots, and which shard owns which of them."""
+"""Hash slot arithmetic: sets of slots and their assignment to shards."""
 
 from __future__ import annotations
 

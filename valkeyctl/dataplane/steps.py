@@ -1,12 +1,12 @@
-"""The steps of a plan: frozen records that say what to do at which member, and describe themselves."""
+"""The steps of a cluster plan, and the base types that the steps of all topologies share."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from enum import Enum, auto
 from typing import ClassVar
 
+from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
 
@@ -176,7 +176,7 @@ class TakeOver(AtMember):
 
 
 @dataclass(frozen=True)
-class HandOver(AtMember):
+class Switchover(AtMember):
     """Have a replica in sync take over from its primary, with that one's help.
 
     The primary stops taking writes until the replica has all of them, so that nothing acknowledged is lost. The server
@@ -280,7 +280,7 @@ class Leave(AtMember):
 
 
 @dataclass(frozen=True)
-class StartAnew(AtMember):
+class ResetNode(AtMember):
     """Give an empty member, whose id some others may have banned, a new one."""
 
     settles_in_s: ClassVar[float] = 1.0
@@ -291,7 +291,7 @@ class StartAnew(AtMember):
 
 
 @dataclass(frozen=True)
-class LeaveStrangers(AtMember):
+class LeaveForeignCluster(AtMember):
     """Take an empty member out of a cluster of somebody else's nodes, by giving it a new id.
 
     Only after all of them have had the time to hear of it. Who knows its former id misses that one from then on; who
@@ -323,18 +323,6 @@ class SetNodeTimeout(AtMember):
         return f"{self.member}: set the node timeout to {self.timeout_ms} ms"
 
 
-class WaitReason(Enum):
-    """The cause of a `Wait`. Only causes that a caller handles differently have their own value."""
-
-    OTHER = auto()
-    POD_MISSING = auto()
-    """The member has no running Pod."""
-    REPLICA_SYNC = auto()
-    """A replica has not finished synchronizing with its primary."""
-    PRIMARY_UNDECIDED = auto()
-    """The Sentinels or the holder of the primary Lease have not chosen a primary yet."""
-
-
 @dataclass(frozen=True)
 class Wait(AtMember):
     """A condition that Valkey or Kubernetes will reach without a command. `what` is for display; code uses `reason`."""
@@ -357,14 +345,14 @@ Action = (
     | Detach
     | Promote
     | TakeOver
-    | HandOver
+    | Switchover
     | Forget
     | CloseSlot
     | MigrateSlots
     | MoveKeys
     | Leave
-    | StartAnew
-    | LeaveStrangers
+    | ResetNode
+    | LeaveForeignCluster
     | SetNodeTimeout
 )
 Step = Action | Wait
@@ -379,14 +367,14 @@ _TOGETHER: dict[type[Action], str] = {
     Detach: "detach",
     Promote: "ask to be elected",
     TakeOver: "without an election, as declared under `takeover`, the majority being gone, TAKE OVER at",
-    HandOver: "take the primaries' roles over at",
+    Switchover: "take the primaries' roles over at",
     Forget: "forget nodes that are gone at",
     CloseSlot: "close slots of",
     MigrateSlots: "move slots from",
     MoveKeys: "move slots from",
     Leave: "make leave the cluster",
-    StartAnew: "start anew, under ids that nobody has forgotten,",
-    LeaveStrangers: "leave a cluster that isn't this instance's:",
+    ResetNode: "start anew, under ids that nobody has forgotten,",
+    LeaveForeignCluster: "leave a cluster that isn't this instance's:",
     SetNodeTimeout: "set the node timeouts of",
 }
 _MOST_LINES = 4

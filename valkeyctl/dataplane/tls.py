@@ -1,8 +1,4 @@
-"""TLS certificates and SSL contexts.
-
-All members of an instance and the clients that manage them use the same certificate, because the servers are also
-clients of each other.
-"""
+"""TLS certificates and contexts of servers and their clients."""
 
 from __future__ import annotations
 
@@ -15,6 +11,11 @@ from collections.abc import Generator
 from dataclasses import dataclass, field
 from functools import lru_cache
 from pathlib import Path
+
+# TLS certificates and SSL contexts.
+#
+# All members of an instance and the clients that manage them use the same certificate, because the servers are also
+# clients of each other.
 
 #: File names and Secret keys, as in `kubernetes.io/tls` Secrets and cert-manager.
 AUTHORITY, CERTIFICATE, KEY = "ca.crt", "tls.crt", "tls.key"

@@ -1,4 +1,4 @@
-"""What was seen: one record per declared member, as that member told it itself."""
+"""Records of an observation: one per member, which is either reachable, unreachable or absent."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cached_property
 
-from valkeyctl.dataplane.memory import Memory
+from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.slots import SlotSet
 

@@ -1,0 +1,1 @@
+"""The Kubernetes client, and the objects that `pulumi up` and the agents read and write."""

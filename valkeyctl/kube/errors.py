@@ -1,28 +1,29 @@
-"""What can go wrong between us and the API server.
-
-    ValkeyctlError                     (dataplane.errors) a message for a person: what, where, what to do
-    └─ KubeError
-       ├─ KubeconfigError              no kubeconfig, a broken one, or a credential plugin that fails
-       ├─ ApiError                     the API server answered, but not with what was asked for
-       │  ├─ ApiForbidden              401, 403
-       │  ├─ ApiNotFound               404
-       │  ├─ ApiConflict               409: somebody else wrote in between, or the object exists already
-       │  ├─ ApiInvalid                400, 422
-       │  └─ ApiBusy                   429, 5xx: it may work later
-       ├─ ApiUnreachable               no answer at all, or not from whom it should come
-       ├─ OwnedByOthers                objects that carry no owner, or another one
-       ├─ SecretMissing                a Secret or one of its keys
-       ├─ StatusNotBelieved            an instance's status names what isn't the instance's
-       └─ LeaseHeld                    another converge works on the instance
-
-Unreachable is never read as absent: only ApiNotFound says that an object does not exist.
-"""
+"""Errors of the Kubernetes client."""
 
 # ruff: noqa: N818  (names read as what happened, as in the tree above)
 
 from __future__ import annotations
 
 from valkeyctl.dataplane.errors import ValkeyctlError
+
+# What can go wrong between us and the API server.
+#
+#     ValkeyctlError                     (dataplane.errors) a message for a person: what, where, what to do
+#     └─ KubeError
+#        ├─ KubeconfigError              no kubeconfig, a broken one, or a credential plugin that fails
+#        ├─ ApiError                     the API server answered, but not with what was asked for
+#        │  ├─ ApiForbidden              401, 403
+#        │  ├─ ApiNotFound               404
+#        │  ├─ ApiConflict               409: somebody else wrote in between, or the object exists already
+#        │  ├─ ApiInvalid                400, 422
+#        │  └─ ApiBusy                   429, 5xx: it may work later
+#        ├─ ApiUnreachable               no answer at all, or not from whom it should come
+#        ├─ OwnedByOthers                objects that carry no owner, or another one
+#        ├─ SecretMissing                a Secret or one of its keys
+#        ├─ StatusNotBelieved            an instance's status names what isn't the instance's
+#        └─ LeaseHeld                    another converge works on the instance
+#
+# Unreachable is never read as absent: only ApiNotFound says that an object does not exist.
 
 
 class KubeError(ValkeyctlError):

@@ -1,4 +1,4 @@
-"""The names by which an instance's objects are found: labels, annotations, object names."""
+"""Label keys, annotation keys and object names by which an instance's objects are found."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What Kubernetes says of an instance's Pods."""
+"""The state of an instance's Pods."""
 
 from __future__ import annotations
 
@@ -7,15 +7,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
-from valkeyctl.dataplane import Member
+from valkeyctl.dataplane.model import Member, one_line, so_many
 from valkeyctl.dataplane.sentinel.model import Sentinel
-from valkeyctl.dataplane.wording import one_line, so_many
-from valkeyctl.kube.access import Api, Object, age_s, path_of, terminating
-from valkeyctl.kube.directory import Directory, server_runs
+from valkeyctl.kube.client import Api, Object, age_s, path_of, terminating
+from valkeyctl.kube.discovery import Directory, NamedDirectory, SentinelDirectory, server_runs
 from valkeyctl.kube.errors import ApiForbidden
 from valkeyctl.kube.labels import REVISION_ANNOTATION, ZONE_LABEL, workload_name
-from valkeyctl.kube.named_directory import NamedDirectory
-from valkeyctl.kube.sentinel_directory import SentinelDirectory
 
 NO_WORKLOAD = "NoStatefulSet"
 #: The StatefulSet asks for fewer Pods than are declared: somebody has scaled it.
@@ -326,7 +323,7 @@ def _outdated(metadata: Object, workload: Object | None) -> bool:
 
 
 @dataclass(frozen=True)
-class _Trouble:
+class _PodProblem:
     reason: str = ""
     message: str = ""
     container: str = ""
@@ -334,11 +331,11 @@ class _Trouble:
     out_of_memory: bool = False
 
 
-def _trouble(status: Object, conditions: Mapping[Any, Any], containers: Sequence[Object]) -> _Trouble:
+def _trouble(status: Object, conditions: Mapping[Any, Any], containers: Sequence[Object]) -> _PodProblem:
     scheduled = conditions.get("PodScheduled") or {}
     if scheduled.get("status") == "False":
         reason = str(scheduled.get("reason") or "Unschedulable")
-        return _Trouble("PodUnschedulable" if reason == "Unschedulable" else reason, _line(scheduled.get("message")))
+        return _PodProblem("PodUnschedulable" if reason == "Unschedulable" else reason, _line(scheduled.get("message")))
     for container in containers:
         state, name = container.get("state") or {}, str(container.get("name") or "")
         last = (container.get("lastState") or {}).get("terminated")
@@ -346,16 +343,16 @@ def _trouble(status: Object, conditions: Mapping[Any, Any], containers: Sequence
         if waiting and waiting.get("reason") not in (None, "ContainerCreating", "PodInitializing"):
             message = _line(waiting.get("message"))
             if not last:
-                return _Trouble(str(waiting["reason"]), message, name)
+                return _PodProblem(str(waiting["reason"]), message, name)
             out_of_memory = last.get("reason") == OUT_OF_MEMORY
-            return _Trouble(str(waiting["reason"]), f"{message}; {_ended(last)}", name, out_of_memory=out_of_memory)
+            return _PodProblem(str(waiting["reason"]), f"{message}; {_ended(last)}", name, out_of_memory=out_of_memory)
         ended = state.get("terminated")
         if ended and int(ended.get("exitCode") or 0) != 0:
             reason = str(ended.get("reason") or "Error")
-            return _Trouble(reason, _ended(ended), name, out_of_memory=reason == OUT_OF_MEMORY)
+            return _PodProblem(reason, _ended(ended), name, out_of_memory=reason == OUT_OF_MEMORY)
     if status.get("phase") == "Failed":
-        return _Trouble(str(status.get("reason") or "Failed"), _line(status.get("message")))
-    return next((_Trouble(container=name, killed=told) for name, told in _killed(containers)), _Trouble())
+        return _PodProblem(str(status.get("reason") or "Failed"), _line(status.get("message")))
+    return next((_PodProblem(container=name, killed=told) for name, told in _killed(containers)), _PodProblem())
 
 
 def _killed(containers: Iterable[Object]) -> Iterator[tuple[str, str]]:

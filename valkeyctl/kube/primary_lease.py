@@ -1,10 +1,4 @@
-"""The Lease `<instance>-primary`: who may take writes, where agents fail over by themselves (ADR 0120).
-
-Its holder is a seat: a Pod's name with a token that a Pod of the same name doesn't get again, so that what is left of a
-Pod on a lost node never passes for the one that took its place. `up` makes the Lease, appoints the first holder and
-wishes for another one; after that only agents write it, each write naming the resourceVersion that was read. Where
-somebody has deleted it, the primary makes it anew.
-"""
+"""The primary Lease, `<instance>-primary`, which names the member that may accept writes (ADR 0120)."""
 
 from __future__ import annotations
 
@@ -18,8 +12,14 @@ from valkeyctl.dataplane.model import Member, member_of_host, pod_name
 from valkeyctl.kube.labels import OWNER_ANNOTATION, REPLICA, instance_labels, primary_lease_name
 
 if TYPE_CHECKING:
-    # The agent reads the records before what speaks to the API server is imported (ADR 0051).
-    from valkeyctl.kube.access import Api, Object
+    from valkeyctl.kube.client import Api, Object
+
+# The Lease `<instance>-primary`: who may take writes, where agents fail over by themselves (ADR 0120).
+#
+# Its holder is a seat: a Pod's name with a token that a Pod of the same name doesn't get again, so that what is left of
+# a Pod on a lost node never passes for the one that took its place. `up` makes the Lease, appoints the first holder and
+# wishes for another one; after that only agents write it, each write naming the resourceVersion that was read. Where
+# somebody has deleted it, the primary makes it anew.
 
 API_VERSION = "coordination.k8s.io/v1"
 #: The former holder, while it may still take writes: its successor isn't to be promoted by anybody but its server.
@@ -39,7 +39,7 @@ DEFAULT_DURATION_S = 10
 
 
 @dataclass(frozen=True, order=True)
-class Seat:
+class HolderIdentity:
     """One life of a Pod. `token` is "" where `up` appointed a member: its Pod then puts its own token in."""
 
     member: Member
@@ -65,14 +65,14 @@ class PrimaryLease:
     """
 
     instance: str
-    holder: Seat | None
-    yielding: Seat | None = None
+    holder: HolderIdentity | None
+    yielding: HolderIdentity | None = None
     candidates: frozenset[Member] = frozenset()
     wish: Member | None = None
     wishes_any: bool = False
     given_up: Member | None = None
     served_by: Member | None = None
-    unreached_by: Seat | None = None
+    unreached_by: HolderIdentity | None = None
     duration_s: int = DEFAULT_DURATION_S
     version: str = ""
     transitions: int = 0
@@ -119,7 +119,7 @@ def appoint(api: Api, namespace: str, instance: str, member: Member, *, candidat
     lease = read_primacy(api, namespace, instance)
     if lease is None or lease.holder is not None:
         return lease is not None and lease.holder is not None and lease.holder.member == member
-    api.replace(path_of_primacy(namespace, instance), handed_to(lease, Seat(member), candidates=candidates))
+    api.replace(path_of_primacy(namespace, instance), handed_to(lease, HolderIdentity(member), candidates=candidates))
     return True
 
 
@@ -165,7 +165,7 @@ def remove_primacy(api: Api, namespace: str, instance: str) -> None:
 
 def path_of_primacy(namespace: str, instance: str | None = None) -> str:
     """Where the Lease is; the collection where no instance is given."""
-    from valkeyctl.kube.access import path_of  # noqa: PLC0415 - see above
+    from valkeyctl.kube.client import path_of  # noqa: PLC0415 - see above
 
     return path_of(API_VERSION, "leases", namespace, instance and primary_lease_name(instance))
 
@@ -195,10 +195,10 @@ def parse_primacy(known: Object, instance: str) -> PrimaryLease:
 
 def handed_to(
     lease: PrimaryLease,
-    seat: Seat,
+    seat: HolderIdentity,
     *,
     candidates: Iterable[Member],
-    yielding: Seat | None = None,
+    yielding: HolderIdentity | None = None,
     duration_s: int | None = None,
     serves: bool = False,
 ) -> Object:
@@ -232,14 +232,14 @@ def handed_to(
     return {**lease.body, "metadata": {**lease.body.get("metadata", {}), "annotations": notes}, "spec": spec}
 
 
-def reported(lease: PrimaryLease, by: Seat) -> Object:
+def reported(lease: PrimaryLease, by: HolderIdentity) -> Object:
     """The object, which still is its holder's, with the word that this replica doesn't reach that one. Pure."""
     metadata = dict(lease.body.get("metadata") or {})
     notes = {**(metadata.get("annotations") or {}), UNREACHED_ANNOTATION: by.identity(lease.instance)}
     return {**lease.body, "metadata": {**metadata, "annotations": notes}}
 
 
-def _seat(identity: str, instance: str) -> Seat | None:
+def _seat(identity: str, instance: str) -> HolderIdentity | None:
     pod, _, token = identity.partition("/")
     member = member_of_host(instance, pod)
-    return None if member is None else Seat(member, token)
+    return None if member is None else HolderIdentity(member, token)

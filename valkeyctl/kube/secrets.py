@@ -1,4 +1,4 @@
-"""Passwords in Kubernetes Secrets: read by name and key, generated where absent. Their bytes go nowhere else."""
+"""Passwords in Kubernetes Secrets: read by name and key, and generated if missing."""
 
 from __future__ import annotations
 
@@ -8,18 +8,11 @@ import secrets
 import string
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from valkeyctl.dataplane import Credentials
+from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.tls import AUTHORITY, CERTIFICATE, KEY, Certificates
-from valkeyctl.kube.access import Api, Object, path_of, terminating
+from valkeyctl.kube.client import Api, Object, path_of, terminating
 from valkeyctl.kube.errors import ApiConflict, ApiNotFound, OwnedByOthers, SecretMissing
-from valkeyctl.kube.labels import (
-    OWNER_ANNOTATION,
-    PASSWORD_VOLUME,
-    SERVER_CONTAINER,
-    TLS_VOLUME,
-    secret_name,
-    selector,
-)
+from valkeyctl.kube.labels import OWNER_ANNOTATION, PASSWORD_VOLUME, SERVER_CONTAINER, TLS_VOLUME, secret_name, selector
 
 LENGTH = 32
 #: Letters and digits only: 190 bits at this length, and nothing that a shell, a URL or a config file would take amiss.

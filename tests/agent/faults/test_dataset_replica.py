@@ -13,10 +13,10 @@ from tests.agent.pods import NAMESPACE
 from tests.core import core_on
 from tests.dataplane.servers import PORT
 from valkeyctl.dataplane.errors import DeadlineExceeded
+from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.model import PATIENCE_S
 from valkeyctl.dataplane.replication.observe import observe
-from valkeyctl.dataplane.replication.report import report
-from valkeyctl.kube.declared_dataset import DeclaredDataset
+from valkeyctl.kube.desired_state import DeclaredDataset
 from valkeyctl.kube.labels import ROLE_LABEL
 
 ALL = (FIRST, SECOND, THIRD)

@@ -12,8 +12,8 @@ from tests.core import core_on
 from tests.dataplane.datasets import Writer
 from tests.dataplane.servers import PORT
 from valkeyctl.agent.client import ErrorReply, Link
-from valkeyctl.dataplane import Member
-from valkeyctl.dataplane.sentinel.rights import SENTINEL
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.sentinel.model import SENTINEL
 from valkeyctl.kube.status import mark_destroying
 
 ALL = (FIRST, SECOND, THIRD)

@@ -15,8 +15,8 @@ import pytest
 from tests.agent.arbiters import DURATION_S, INSTANCE, NAMESPACE, Arbiters
 from tests.agent.everywhere import Everywhere
 from tests.timeouts import TIMEOUT_S
-from valkeyctl.dataplane import Member
-from valkeyctl.kube.access import connect
+from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.client import connect
 from valkeyctl.kube.primary_lease import read_primacy, wish_for
 
 ZERO, ONE, TWO = (Member(0, ordinal) for ordinal in range(3))

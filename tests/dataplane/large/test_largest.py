@@ -8,8 +8,8 @@ from tests.dataplane import scenes
 from tests.dataplane.follower import writing
 from tests.dataplane.servers import Fleet
 from tests.dataplane.test_scale import assert_kept, declared, fill, scale
-from valkeyctl.dataplane import Spec, planned_layout
-from valkeyctl.dataplane.model import MAX_SHARDS
+from valkeyctl.dataplane.model import MAX_SHARDS, Spec
+from valkeyctl.dataplane.slots import planned_layout
 
 #: As users have it: so many servers on one machine answer late now and then.
 NODE_TIMEOUT_MS = 5000

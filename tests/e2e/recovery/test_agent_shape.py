@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
+from components.manifests.rbac import rules
 from tests.e2e.conftest import Formed
 from tests.e2e.harness import inside, probe
 from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.program import sources
 from tests.e2e.harness.sandbox import INSTANCE
-from valkeyctl.agent.rights import rules
-from valkeyctl.lifecycle.bundle import build
+from valkeyctl.providers.agent_bundle import build
 
 pytestmark = pytest.mark.xdist_group("agent_shape")
 

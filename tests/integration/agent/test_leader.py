@@ -12,21 +12,32 @@ from dataclasses import replace
 
 import pytest
 
+from components.manifests.rbac import rules
 from tests.dataplane.scenes import assert_ready, fail_over, look, run
 from tests.dataplane.servers import NODE_TIMEOUT_MS
-from tests.integration.agent.leading import DECLARED, LEASE, OWNER, PASSWORD, STATUS, Agent, PodFleet, Scene, eventually
+from tests.integration.agent.leader_stage import (
+    DECLARED,
+    LEASE,
+    OWNER,
+    PASSWORD,
+    STATUS,
+    Agent,
+    PodFleet,
+    Scene,
+    eventually,
+)
 from tests.timeouts import TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.pods_made import PODS, pod
-from valkeyctl.agent import heal
-from valkeyctl.agent.rights import rules
-from valkeyctl.agent.turns import End, Turn
-from valkeyctl.dataplane import Done, Member, Spec, describe_layout, planned_layout
-from valkeyctl.dataplane.plan import plan
+from tests.unit.kube.pod_builders import PODS, pod
+from valkeyctl.agent.reconcile import heal
+from valkeyctl.agent.reconcile.outcome import End, ReconcileResult
+from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.plan import Done
+from valkeyctl.dataplane.slots import describe_layout, planned_layout
 from valkeyctl.kube.errors import ApiError
-from valkeyctl.kube.holder import this_process
 from valkeyctl.kube.labels import ROLE_LABEL
-from valkeyctl.kube.lease import WISH_ANNOTATION, Claim, Timing, acquire
+from valkeyctl.kube.lock import WISH_ANNOTATION, Claim, Timing, acquire, this_process
 from valkeyctl.kube.status import mark_destroying
 
 SPEC = Spec("sessions", 3, 1, planned_layout(3), node_timeout_ms=NODE_TIMEOUT_MS)
@@ -53,7 +64,7 @@ def formed(scene: Scene) -> Scene:
     return scene
 
 
-def turn(scene: Scene, agent: Agent) -> Turn:
+def turn(scene: Scene, agent: Agent) -> ReconcileResult:
     return agent.turns(scene.api).take(after_others=True, missing_since={})
 
 
@@ -78,7 +89,7 @@ def writes(scene: Scene) -> list[tuple[str, str]]:
 
 
 def test_at_rest_it_asks_nobody_and_once_labels_its_own_pod(formed: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("valkeyctl.agent.role_label.CALM_S", 0.3)
+    monkeypatch.setattr("valkeyctl.agent.reconcile.leader.CALM_S", 0.3)
     agent = formed.agent()
     eventually(lambda: not agent.judgement().troubles)
     formed.fake.seen.clear()
@@ -93,8 +104,8 @@ def test_at_rest_it_asks_nobody_and_once_labels_its_own_pod(formed: Scene, monke
 def test_the_label_follows_the_role_and_survives_an_api_server_that_fails(
     formed: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("valkeyctl.agent.role_label.CALM_S", 0.1)
-    monkeypatch.setattr("valkeyctl.agent.role_label.SHORTEST_S", 0.3)
+    monkeypatch.setattr("valkeyctl.agent.reconcile.leader.CALM_S", 0.1)
+    monkeypatch.setattr("valkeyctl.agent.reconcile.leader.SHORTEST_S", 0.3)
     agent = formed.agent()
     agent.start()
     labels = formed.fake.objects["/api/v1/namespaces/valkey/pods/sessions-s0-0"]["metadata"]["labels"]
@@ -282,7 +293,7 @@ def test_where_healing_is_switched_off_only_up_heals(formed: Scene) -> None:
 
 
 def test_one_whose_declaration_goes_in_the_middle_stops(formed: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("valkeyctl.agent.attending.LOOK_AGAIN_S", 0.2)
+    monkeypatch.setattr("valkeyctl.agent.reconcile.heal.LOOK_AGAIN_S", 0.2)
     formed.fleet.stop(REPLICA)
     formed.publish()
     found = _in_the_middle(formed, lambda: formed.fake.objects.pop(DECLARED))
@@ -334,9 +345,9 @@ def test_an_agent_that_is_asked_to_end_gives_the_lease_back(formed: Scene) -> No
     assert not formed.fake.objects[LEASE]["spec"]["holderIdentity"]
 
 
-def _in_the_middle(scene: Scene, act: object) -> Turn:
+def _in_the_middle(scene: Scene, act: object) -> ReconcileResult:
     """A turn that waits for a Pod, in the middle of which something happens."""
-    agent, found = scene.agent(), list[Turn]()
+    agent, found = scene.agent(), list[ReconcileResult]()
     thread = threading.Thread(target=lambda: found.append(turn(scene, agent)))
     thread.start()
     eventually(lambda: scene.status.get("observer") == "agent sessions-s0-0")
@@ -438,7 +449,7 @@ def test_shards_that_an_up_was_to_take_out_are_left_alone_and_the_others_healed(
 
 @pytest.mark.core
 def test_it_asks_for_no_more_than_it_has_a_right_to(formed: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("valkeyctl.agent.role_label.CALM_S", 0.1)
+    monkeypatch.setattr("valkeyctl.agent.reconcile.leader.CALM_S", 0.1)
     refused, fault = role(shards=3)
     formed.fleet.stop(Member(2, 1))
     formed.publish()
@@ -491,8 +502,9 @@ def test_errors_of_a_turn_are_ours(formed: Scene) -> None:
 def test_while_an_up_is_at_it_nothing_heavy_is_imported() -> None:
     """Six agents that all see an instance being made must not take its processor time."""
     script = (
-        "import sys; import valkeyctl.agent.leader, valkeyctl.agent.turns; "
-        "print(sorted({'valkeyctl.dataplane.converge', 'valkeyctl.dataplane.report'} & set(sys.modules)))"
+        "import sys; import valkeyctl.agent.reconcile.leader, valkeyctl.agent.reconcile.lock; "
+        "print(sorted({'valkeyctl.dataplane.cluster.reconcile', 'valkeyctl.dataplane.cluster.conditions'}"
+        " & set(sys.modules)))"
     )
     told = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert told.stdout == "[]\n"

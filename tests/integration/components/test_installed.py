@@ -30,7 +30,7 @@ mocks.set_mocks(Engine())
 
 import components  # this program's own
 from valkey_components import ClusterArgs, ValkeyCluster
-from valkey_components.config_files import config_data
+from valkey_components.config.render import config_data
 
 assert components.MINE
 cluster = ValkeyCluster("sessions", ClusterArgs(shards=1, allow_few_shards=True, namespace="data"))
@@ -76,7 +76,7 @@ def test_another_program_uses_the_component(program: Path) -> None:
     assert kind == "valkey:index:Cluster"
     scripts, told = ["cli.sh", "handover.sh", "probe.sh", "start.sh"], ["defaults.json", "memory-limit", "newer.json"]
     assert files == str(sorted([*scripts, *told, "live.conf", "valkey.conf"]))
-    assert modules == "valkey_components.args valkey_components.cluster"
+    assert modules == "valkey_components.args.instance valkey_components.cluster"
 
 
 def test_what_is_installed(program: Path) -> None:

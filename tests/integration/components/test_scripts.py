@@ -14,7 +14,7 @@ import pytest
 import valkey
 
 from components import ClusterArgs
-from components.config_files import config_data, start_hash
+from components.config.render import config_data, start_hash
 from tests.core import core_on
 from tests.dataplane.servers import LINES, binary
 

@@ -26,9 +26,9 @@ from tests.integration.components.test_sentinel_script import (
     role,
     until,
 )
-from valkeyctl.dataplane.sentinel.rights import SENTINEL
+from valkeyctl.dataplane.sentinel.model import SENTINEL
 
-SCRIPT = Path("components/sentinel_names.sh").resolve()
+SCRIPT = Path("components/scripts/sentinel_names.sh").resolve()
 OWN, OTHER = "sessions-sentinel-0.sessions-sentinel.data.svc", "sessions-sentinel-1.sessions-sentinel.data.svc"
 #: A getent that finds what stands in a file, and notes what it was asked.
 GETENT = """#!/bin/sh

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 import valkey
 
-from components.sentinel_files import config_data, sentinel_id
+from components.manifests.sentinel import config_data, sentinel_id
 from tests.dataplane.servers import LINES, binary
-from valkeyctl.dataplane.sentinel.rights import OPERATOR, SENTINEL, SENTINELS_AT_SERVERS
+from valkeyctl.dataplane.sentinel.model import OPERATOR, SENTINEL, SENTINELS_AT_SERVERS
 
 CLI = binary("8.1").parent / "valkey-cli"
 ALL, CLIENTS, OPERATORS = "all", "asks", "op\"er\\ator $(id) 'x' %s"

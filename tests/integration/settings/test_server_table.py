@@ -7,13 +7,12 @@ from pathlib import Path
 import pytest
 
 from components import ClusterArgs
-from components.config_files import base_file, live_file, settings_input
-from components.owned import DIRECTIVES, owned_reason, owned_table
-from components.server_config import value_problem
-from components.versions import DEFAULTS, RELEASES, SETTINGS, START_ONLY
+from components.config.render import base_file, live_file, settings_input
+from components.config.validate import DIRECTIVES, owned_reason, owned_table, value_problem
+from components.config.versions import DEFAULTS, RELEASES, SETTINGS, START_ONLY
 from tests.dataplane.servers import LINES, binary
 from tools.generate_catalog import TARGET, WHEELS, VersionCatalog, probe, render, running
-from valkeyctl.dataplane.settings import differing, directive
+from valkeyctl.dataplane.info import differing, directive
 
 pytestmark = pytest.mark.core
 

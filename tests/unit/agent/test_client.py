@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.unit.agent.servers import Scripted
-from valkeyctl.agent.client import ErrorReply, Link, Nonsense, Reply, connected
+from valkeyctl.agent.client import ErrorReply, Link, MalformedReply, Reply, connected
 
 Serve = Callable[[Callable[[bytes], bytes | None]], Scripted]
 
@@ -58,7 +58,7 @@ def test_sends_a_pipeline_with_binary_safe_arguments(serve: Serve) -> None:
 @pytest.mark.parametrize("sent", [b"HTTP/1.1 400 Bad Request\r\n", b"$x\r\n", b"%1\r\n"])
 def test_an_invalid_reply_raises(serve: Serve, sent: bytes) -> None:
     server = serve(lambda _: sent)
-    with Link("127.0.0.1", server.port, 5) as link, pytest.raises(Nonsense):
+    with Link("127.0.0.1", server.port, 5) as link, pytest.raises(MalformedReply):
         link.ask(("X",))
 
 
@@ -80,7 +80,7 @@ def test_a_silent_server_times_out(serve: Serve) -> None:
 def test_never_retries_and_never_reconnects(serve: Serve, sent: bytes | None) -> None:
     server = serve(lambda _: sent)
     with Link("127.0.0.1", server.port, 0.5) as link:
-        with pytest.raises((OSError, Nonsense)):
+        with pytest.raises((OSError, MalformedReply)):
             link.ask(("INFO",))
         with pytest.raises(ConnectionResetError):
             link.ask(("REPLICAOF", "NO", "ONE"))

@@ -12,10 +12,9 @@ from http.client import HTTPConnection
 
 import pytest
 
-from valkeyctl.agent import web
-from valkeyctl.agent.http import MAX_MESSAGE_BYTES, Request, Response, send_all
-from valkeyctl.agent.logs import Log
-from valkeyctl.agent.web import Web, probe
+from valkeyctl.agent import http
+from valkeyctl.agent.env import Log
+from valkeyctl.agent.http import MAX_MESSAGE_BYTES, Request, Response, Web, probe, send_all
 
 Address = tuple[str, int]
 WAIT_S = 20.0
@@ -166,21 +165,21 @@ def test_a_silent_client_is_dropped_and_delays_no_other(server: Server) -> None:
 def test_a_slow_client_is_dropped_at_the_deadline(
     server: Server, monkeypatch: pytest.MonkeyPatch, start: bytes
 ) -> None:
-    monkeypatch.setattr(web, "TIMEOUT_S", 0.5)
+    monkeypatch.setattr(http, "TIMEOUT_S", 0.5)
     with server.connect(start) as client:
         assert drip(client)
 
 
 def test_a_route_may_take_longer_than_the_deadline(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(web, "TIMEOUT_S", 1.0)
+    monkeypatch.setattr(http, "TIMEOUT_S", 1.0)
     threading.Timer(1.5, server.unblock.set).start()
     assert server.request("GET", "/blocks")[0] == 200
 
 
 def test_connections_over_the_limit_wait_for_a_free_one(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(web, "TIMEOUT_S", WAIT_S)
+    monkeypatch.setattr(http, "TIMEOUT_S", WAIT_S)
     with contextlib.ExitStack() as stack:
-        idle = [stack.enter_context(server.connect()) for _ in range(web.MAX_CONNECTIONS)]
+        idle = [stack.enter_context(server.connect()) for _ in range(http.MAX_CONNECTIONS)]
         waiting = stack.enter_context(server.connect(b"GET /ready HTTP/1.1\r\n\r\n"))
         assert not is_readable(waiting, 1.0)
         idle[0].close()

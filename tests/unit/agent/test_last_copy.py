@@ -8,14 +8,13 @@ from typing import Any, cast
 
 import pytest
 
-from tests.unit.kube.pods_made import pod
-from valkeyctl.agent import last_copy
-from valkeyctl.agent.environment import Environment
-from valkeyctl.agent.last_copy import LastCopy
-from valkeyctl.agent.logs import Log
-from valkeyctl.agent.state import Phase, ServerState
+from tests.unit.kube.pod_builders import pod
+from valkeyctl.agent import prestop
+from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.monitor import Phase, ServerState
+from valkeyctl.agent.prestop import LastCopy
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.access import Api, Object
+from valkeyctl.kube.client import Api, Object
 from valkeyctl.kube.errors import ApiForbidden, ApiUnreachable
 from valkeyctl.kube.labels import SERVES_ON_ANNOTATION
 
@@ -64,9 +63,9 @@ def copied_by(host: str) -> tuple[str, ...]:
 
 @pytest.fixture
 def kubernetes(monkeypatch: pytest.MonkeyPatch) -> Kubernetes:
-    monkeypatch.setattr(last_copy, "LOOK_S", 0.001)
-    monkeypatch.setattr(last_copy, "ASK_S", 0.0)
-    monkeypatch.setattr(last_copy, "SILENT_S", 0.001)
+    monkeypatch.setattr(prestop, "LAST_COPY_POLL_S", 0.001)
+    monkeypatch.setattr(prestop, "ASK_S", 0.0)
+    monkeypatch.setattr(prestop, "SILENT_S", 0.001)
     return Kubernetes()
 
 
@@ -151,5 +150,5 @@ def test_a_primary_that_is_silent_at_first_is_waited_for_too(
     kubernetes: Kubernetes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It forks just then, to copy everything to its replica."""
-    monkeypatch.setattr(last_copy, "SILENT_S", 5.0)
+    monkeypatch.setattr(prestop, "SILENT_S", 5.0)
     assert looks(kubernetes, (), ALONE, copied_by("10.0.0.2")) == 3

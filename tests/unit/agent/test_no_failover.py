@@ -6,13 +6,12 @@ import io
 
 import pytest
 
-from tests.unit.agent.places import PlayedWatch, eventually
+from tests.unit.agent.fakes import PlayedWatch, eventually
 from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.client import Link
-from valkeyctl.agent.handover import Copy, Handover
-from valkeyctl.agent.logs import Log
-from valkeyctl.agent.no_failover import must_not_take_over
-from valkeyctl.agent.state import Phase
+from valkeyctl.agent.env import Log
+from valkeyctl.agent.monitor import Phase
+from valkeyctl.agent.prestop import Copy, Switchover, must_not_take_over
 
 YES = b"*2\r\n$27\r\ncluster-replica-no-failover\r\n$3\r\nyes\r\n"
 NO = b"*2\r\n$27\r\ncluster-replica-no-failover\r\n$2\r\nno\r\n"
@@ -33,7 +32,7 @@ def test_a_stopping_primary_hands_over_to_whom_it_may(answer: bytes, asked: bool
     log = io.StringIO()
     watch = PlayedWatch()
     watch.turn(Phase.SERVING, info=b"role:master\r\n")
-    handover = Handover(
+    handover = Switchover(
         None,  # type: ignore[arg-type]  # nobody knocks
         watch,  # type: ignore[arg-type]
         lambda address, port: Link(address, port, 5.0),

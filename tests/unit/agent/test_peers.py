@@ -9,13 +9,12 @@ from dataclasses import replace
 
 import pytest
 
-from valkeyctl.agent import http, letters, signing
-from valkeyctl.agent.environment import Environment
-from valkeyctl.agent.letters import Letters, NotOurs
-from valkeyctl.agent.logs import Log
-from valkeyctl.agent.peers import Peers
-from valkeyctl.agent.tale import Server, Tale
-from valkeyctl.agent.web import Web
+from valkeyctl.agent import http
+from valkeyctl.agent import peers as agent_peers
+from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.http import Web
+from valkeyctl.agent.member_status import MemberStatus, Server
+from valkeyctl.agent.peers import NotOurs, PeerApi, Peers
 from valkeyctl.dataplane.model import Member
 
 ONE, OTHER, THIRD = Member(0, 0), Member(0, 1), Member(1, 0)
@@ -28,21 +27,21 @@ def place(member: Member, address: str, instance: str = "t", namespace: str = "n
     return Environment(pod, namespace, instance, address, host, member, agent_port=PORT)
 
 
-def letters_of(member: Member, *passwords: bytes, instance: str = "t") -> Letters[Tale]:
-    return Letters(place(member, "127.0.0.1", instance), lambda: passwords, Tale.decode)
+def letters_of(member: Member, *passwords: bytes, instance: str = "t") -> PeerApi[MemberStatus]:
+    return PeerApi(place(member, "127.0.0.1", instance), lambda: passwords, MemberStatus.decode)
 
 
-NONCE = signing.new_nonce()
+NONCE = agent_peers.new_nonce()
 
 
 def test_a_question_and_its_answer() -> None:
     one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
-    question = one.question(OTHER, NONCE, Tale(ONE, held=True))
+    question = one.question(OTHER, NONCE, MemberStatus(ONE, held=True))
     assert "secret" not in repr(question)
     tale, nonce = other.read_question(question)
-    assert (tale, nonce) == (Tale(ONE, held=True), NONCE)
-    answer = other.answer(ONE, nonce, Tale(OTHER, server=Server.UP))
-    assert one.read_answer(OTHER, NONCE, answer) == Tale(OTHER, server=Server.UP)
+    assert (tale, nonce) == (MemberStatus(ONE, held=True), NONCE)
+    answer = other.answer(ONE, nonce, MemberStatus(OTHER, server=Server.UP))
+    assert one.read_answer(OTHER, NONCE, answer) == MemberStatus(OTHER, server=Server.UP)
 
 
 def test_while_a_password_changes_all_understand_one_another() -> None:
@@ -50,11 +49,11 @@ def test_while_a_password_changes_all_understand_one_another() -> None:
     ahead, behind = letters_of(ONE, b"new", b"old"), letters_of(OTHER, b"old")
     for one, other in ((ahead, behind), (behind, ahead)):
         me, them = one.environment.member, other.environment.member
-        assert other.read_question(one.question(them, NONCE, Tale(me)))[0].member == me
-        assert one.read_answer(them, NONCE, other.answer(me, NONCE, Tale(them))).member == them
+        assert other.read_question(one.question(them, NONCE, MemberStatus(me)))[0].member == me
+        assert one.read_answer(them, NONCE, other.answer(me, NONCE, MemberStatus(them))).member == them
     done = letters_of(ONE, b"new")
     with pytest.raises(NotOurs):
-        behind.read_question(done.question(OTHER, NONCE, Tale(ONE)))
+        behind.read_question(done.question(OTHER, NONCE, MemberStatus(ONE)))
 
 
 @pytest.mark.parametrize(
@@ -62,23 +61,23 @@ def test_while_a_password_changes_all_understand_one_another() -> None:
     [letters_of(ONE, b"another"), letters_of(ONE, b"secret", instance="u")],
     ids=["another password", "another instance with the same password"],
 )
-def test_nobody_else_is_believed(stranger: Letters) -> None:
+def test_nobody_else_is_believed(stranger: PeerApi) -> None:
     other = letters_of(OTHER, b"secret")
     with pytest.raises(NotOurs, match="not signed"):
-        other.read_question(stranger.question(OTHER, NONCE, Tale(ONE)))
+        other.read_question(stranger.question(OTHER, NONCE, MemberStatus(ONE)))
 
 
 def test_a_letter_to_another_member_is_not_ours() -> None:
     one, third = letters_of(ONE, b"secret"), letters_of(THIRD, b"secret")
     with pytest.raises(NotOurs, match="not signed"):
-        third.read_question(one.question(OTHER, NONCE, Tale(ONE)))
+        third.read_question(one.question(OTHER, NONCE, MemberStatus(ONE)))
 
 
 @pytest.mark.parametrize(
     "changed",
     [
         lambda m: replace(m, body=m.body.replace(b'"held":false', b'"held":true')),
-        lambda m: replace(m, headers={**m.headers, "valkeyctl-nonce": signing.new_nonce()}),
+        lambda m: replace(m, headers={**m.headers, "valkeyctl-nonce": agent_peers.new_nonce()}),
         lambda m: replace(m, headers={**m.headers, "valkeyctl-from": str(THIRD)}),
         lambda m: replace(m, headers={**m.headers, "valkeyctl-signature": ""}),
         lambda m: replace(m, headers={**m.headers, "valkeyctl-signature": "ä"}),
@@ -87,7 +86,7 @@ def test_a_letter_to_another_member_is_not_ours() -> None:
 )
 def test_a_changed_question_is_refused(changed: Callable[[http.Request], http.Request]) -> None:
     one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
-    question = one.question(OTHER, NONCE, Tale(ONE))
+    question = one.question(OTHER, NONCE, MemberStatus(ONE))
     other.read_question(question)
     with pytest.raises(NotOurs):
         other.read_question(changed(question))
@@ -95,15 +94,15 @@ def test_a_changed_question_is_refused(changed: Callable[[http.Request], http.Re
 
 def test_an_answer_of_old_is_refused() -> None:
     one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
-    old = other.answer(ONE, NONCE, Tale(OTHER, held=True))
+    old = other.answer(ONE, NONCE, MemberStatus(OTHER, held=True))
     assert one.read_answer(OTHER, NONCE, old).held
     with pytest.raises(NotOurs):
-        one.read_answer(OTHER, signing.new_nonce(), old)
+        one.read_answer(OTHER, agent_peers.new_nonce(), old)
 
 
 def test_a_question_is_no_answer() -> None:
     one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
-    question = one.question(OTHER, NONCE, Tale(ONE))
+    question = one.question(OTHER, NONCE, MemberStatus(ONE))
     reflected = http.Response(200, question.body, question.headers)
     with pytest.raises(NotOurs):
         other.read_answer(ONE, NONCE, reflected)
@@ -112,21 +111,21 @@ def test_a_question_is_no_answer() -> None:
 def test_nobody_tells_for_another() -> None:
     one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
     with pytest.raises(NotOurs, match="another member"):
-        one.read_answer(OTHER, NONCE, other.answer(ONE, NONCE, Tale(THIRD)))
+        one.read_answer(OTHER, NONCE, other.answer(ONE, NONCE, MemberStatus(THIRD)))
 
 
 def test_without_a_password_nothing_is_signed() -> None:
     with pytest.raises(NotOurs, match="no password"):
-        letters_of(ONE).question(OTHER, NONCE, Tale(ONE))
+        letters_of(ONE).question(OTHER, NONCE, MemberStatus(ONE))
 
 
 class Answering:
     """An agent's port at an address, that tells one tale to whoever asks rightly."""
 
-    def __init__(self, own: Letters, address: str, tale: Tale) -> None:
+    def __init__(self, own: PeerApi, address: str, tale: MemberStatus) -> None:
         self._letters, self._tale = own, tale
         self.stopping = threading.Event()
-        web = Web(address, PORT, {letters.PATH: self._answer}, Log(to=io.StringIO()))
+        web = Web(address, PORT, {agent_peers.PATH: self._answer}, Log(to=io.StringIO()))
         self.thread = threading.Thread(target=web.run, args=(self.stopping, lambda: None))
         self.thread.start()
 
@@ -139,7 +138,7 @@ class Answering:
 
 
 @pytest.fixture
-def answering() -> Iterator[Callable[[Letters, str, Tale], None]]:
+def answering() -> Iterator[Callable[[PeerApi, str, MemberStatus], None]]:
     made: list[Answering] = []
     yield lambda own, address, tale: made.append(Answering(own, address, tale))
     for one in made:
@@ -148,19 +147,19 @@ def answering() -> Iterator[Callable[[Letters, str, Tale], None]]:
         one.thread.join(10)
 
 
-def peers(log: io.StringIO) -> Peers[Tale]:
-    return Peers(place(ONE, "127.9.0.1"), letters_of(ONE, b"secret"), lambda: Tale(ONE), Log(to=log))
+def peers(log: io.StringIO) -> Peers[MemberStatus]:
+    return Peers(place(ONE, "127.9.0.1"), letters_of(ONE, b"secret"), lambda: MemberStatus(ONE), Log(to=log))
 
 
-def test_asks_all_at_once_and_takes_what_comes(answering: Callable[[Letters, str, Tale], None]) -> None:
-    answering(letters_of(OTHER, b"secret"), "127.9.0.2", Tale(OTHER, held=True))
-    answering(letters_of(THIRD, b"another", instance="u"), "127.9.0.3", Tale(THIRD, held=True))
+def test_asks_all_at_once_and_takes_what_comes(answering: Callable[[PeerApi, str, MemberStatus], None]) -> None:
+    answering(letters_of(OTHER, b"secret"), "127.9.0.2", MemberStatus(OTHER, held=True))
+    answering(letters_of(THIRD, b"another", instance="u"), "127.9.0.3", MemberStatus(THIRD, held=True))
     log = io.StringIO()
     mine = peers(log)
     nobody = Member(2, 0)
     mine.learn({OTHER: "127.9.0.2", THIRD: "127.9.0.3", nobody: "127.9.0.4", ONE: "127.9.0.1"})
     for _ in range(2):
-        assert mine.ask([OTHER, THIRD, nobody, Member(9, 9), ONE], 5.0) == {OTHER: Tale(OTHER, held=True)}
+        assert mine.ask([OTHER, THIRD, nobody, Member(9, 9), ONE], 5.0) == {OTHER: MemberStatus(OTHER, held=True)}
     assert mine.missing == {THIRD, nobody, Member(9, 9)}
     assert log.getvalue().count("s1-0 isn't at 127.9.0.3 any more") == 1, "told once"
     assert mine.ask([], 5.0) == {}

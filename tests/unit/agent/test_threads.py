@@ -7,9 +7,9 @@ import threading
 import time
 
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
-from tests.unit.agent.places import eventually
-from valkeyctl.agent.logs import Log
-from valkeyctl.agent.threads import Threads
+from tests.unit.agent.fakes import eventually
+from valkeyctl.agent.env import Log
+from valkeyctl.agent.runtime import Threads
 
 
 def test_a_part_that_fails_ends_the_process() -> None:

@@ -9,10 +9,10 @@ import pulumi_kubernetes as kubernetes
 import pytest
 
 from components import Connection
-from components.architectures import INSTANCES, placed
-from components.make import make
+from components.args.defaults import INSTANCES, placed
+from components.factory import make
 from tests.unit.components.recording import Program, Registered, record
-from valkeyctl.lifecycle.bundle import Bundle
+from valkeyctl.providers.agent_bundle import Bundle
 
 # What makes Pulumi's Kubernetes provider replace an object of a kind (its source: provider/diff.go), beside name and
 # namespace. A ConfigMap's data does so unless the provider is told otherwise.
@@ -205,7 +205,7 @@ def test_from_replica_to_failover_and_back_nothing_is_replaced(former: str, latt
 @pytest.mark.parametrize("own", [False, True], ids=["our provider", "a provider of the program's own"])
 def test_a_new_version_of_the_agent(own: bool, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: FBT001
     before = base(own=own)
-    monkeypatch.setattr("components.instance.agent_bundle", lambda: Bundle(b"another", {}))
+    monkeypatch.setattr("components.base.agent_bundle", lambda: Bundle(b"another", {}))
     after = program({}, own=own)
     assert list(replaced(before, after)) == []
     changed = {one.label for one in after if one.inputs != before[one.label].inputs}
@@ -218,7 +218,7 @@ def test_a_new_version_of_the_agent(own: bool, monkeypatch: pytest.MonkeyPatch) 
 @pytest.mark.parametrize("own", [False, True], ids=["our provider", "a provider of the program's own"])
 def test_objects_of_a_version_that_did_not_put_back(own: bool, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: FBT001
     with monkeypatch.context() as former:
-        former.setattr("components.labels.PUT_BACK", {})
+        former.setattr("components.manifests.metadata.PUT_BACK", {})
         before = program({}, own=own)
     after = base(own=own)
     assert list(replaced(before, after)) == []

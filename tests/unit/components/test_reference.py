@@ -8,8 +8,8 @@ from types import ModuleType
 
 import yaml
 
+from components.manifests.rbac import dataset_rules, rules
 from settings import parse
-from valkeyctl.agent.rights import dataset_rules, rules
 
 REFERENCE = Path(__file__).parents[3] / "docs" / "reference"
 

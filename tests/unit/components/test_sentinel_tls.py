@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-SCRIPT = Path(__file__).parents[3] / "components" / "sentinel_tls.sh"
+SCRIPT = Path(__file__).parents[3] / "components" / "scripts" / "sentinel_tls.sh"
 #: In which each ordinal has its turn once.
 ROUND_S = 5.0
 

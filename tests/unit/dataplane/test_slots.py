@@ -6,9 +6,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from valkeyctl.dataplane import SLOTS, Layout, SlotSet, describe_layout, parse_layout, planned_layout
 from valkeyctl.dataplane.errors import InvalidSlots
-from valkeyctl.dataplane.slots import equal_layout, uncovered, union
+from valkeyctl.dataplane.slots import (
+    SLOTS,
+    Layout,
+    SlotSet,
+    describe_layout,
+    equal_layout,
+    parse_layout,
+    planned_layout,
+    uncovered,
+    union,
+)
 
 slot_numbers = st.sets(st.integers(0, SLOTS - 1), max_size=60)
 ranges = st.lists(st.tuples(st.integers(0, SLOTS - 1), st.integers(0, 900)), max_size=8).map(

@@ -6,15 +6,16 @@ from dataclasses import replace
 
 import pytest
 
-from tests.unit.dataplane import views
+from tests.unit.dataplane.cluster import views
+from tests.unit.dataplane.cluster.views import S00, S01, S10, S11, S21
 from tests.unit.dataplane.replication import test_plan_rules as group
-from tests.unit.dataplane.views import S00, S01, S10, S11, S21
-from valkeyctl.dataplane import Member, Steps, plan, steps
-from valkeyctl.dataplane.model import Address
+from valkeyctl.dataplane import steps
+from valkeyctl.dataplane.cluster.plan import Steps, plan
+from valkeyctl.dataplane.errors import WaitReason
+from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.replication.plan import Demote
 from valkeyctl.dataplane.replication.plan import plan as plan_replication
-from valkeyctl.dataplane.replication.steps import Demote
-from valkeyctl.dataplane.rounds import Round
-from valkeyctl.dataplane.steps import WaitReason
 
 
 def wait_reasons(planned: object) -> dict[Member, WaitReason]:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.pods_made import PODS, pod
-from valkeyctl.kube.access import connect
+from tests.unit.kube.pod_builders import PODS, pod
+from valkeyctl.kube.client import connect
 from valkeyctl.kube.errors import ApiBusy, ApiForbidden
-from valkeyctl.kube.eviction import delete_now, evict
+from valkeyctl.kube.workloads import delete_now, evict
 
 PATH = f"{PODS}/sessions-s0-1"
 

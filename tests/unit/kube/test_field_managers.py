@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from valkeyctl.kube.access import Api
-from valkeyctl.kube.field_managers import drop_former_fields
+from valkeyctl.kube.client import Api
+from valkeyctl.kube.ownership import drop_former_fields
 
 SET = "/apis/apps/v1/namespaces/valkey/statefulsets/sessions-s0"
 REVISION = {"f:metadata": {"f:annotations": {"f:valkeyctl/revision": {}}}}

@@ -11,9 +11,8 @@ import pytest
 import yaml
 
 from valkeyctl.kube import kubeconfig
-from valkeyctl.kube.credentials import Credentials, credentials_of
 from valkeyctl.kube.errors import KubeconfigError
-from valkeyctl.kube.kubeconfig import in_cluster, resolve
+from valkeyctl.kube.kubeconfig import Credentials, credentials_of, in_cluster, resolve
 
 
 def config(

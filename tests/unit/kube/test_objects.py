@@ -7,24 +7,27 @@ from typing import Any
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.pods_made import workload
-from valkeyctl.dataplane import Condition, Credentials, Status
-from valkeyctl.kube import events, namespaces
-from valkeyctl.kube.access import Api
+from tests.unit.kube.pod_builders import workload
+from valkeyctl.dataplane.client import Credentials
+from valkeyctl.dataplane.cluster.conditions import Condition, Status
+from valkeyctl.kube import status
+from valkeyctl.kube.client import Api
 from valkeyctl.kube.errors import ApiBusy, ApiConflict, ApiError, OwnedByOthers, SecretMissing
-from valkeyctl.kube.events import Recorder, record
-from valkeyctl.kube.namespaces import contents, delete_namespace, ensure_namespace, is_ours
 from valkeyctl.kube.ownership import Foreign, Wanted, foreign, plural_of, refuse_foreign, remove_owned
 from valkeyctl.kube.secrets import ALPHABET, ensure_password, generate, read_credentials
 from valkeyctl.kube.status import (
     Declared,
     InstanceStatus,
+    Recorder,
     mark_destroying,
     parse_status,
     read_status,
+    record,
     remove_traces,
     write_status,
 )
+from valkeyctl.operations import namespaces
+from valkeyctl.operations.namespaces import contents, delete_namespace, ensure_namespace, is_ours
 
 OWNER = "acme/valkey/prod/sessions"
 OTHER = "acme/valkey/dev/sessions"
@@ -144,7 +147,7 @@ def test_step_events_go_to_the_given_shards_regardless_of_the_message(api: Api, 
 
 
 def test_events_are_bounded_and_never_stop_the_work(api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(events, "MAX_EVENTS", 3)
+    monkeypatch.setattr(status, "MAX_EVENTS", 3)
     recorder = Recorder(api, "valkey", "sessions", [made(0)])
     for number in range(10):
         recorder.step(f"s0-0: step {number}")

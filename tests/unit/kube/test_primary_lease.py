@@ -6,11 +6,11 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.access import Api, connect
+from valkeyctl.kube.client import Api, connect
 from valkeyctl.kube.errors import ApiConflict
 from valkeyctl.kube.primary_lease import (
+    HolderIdentity,
     PrimaryLease,
-    Seat,
     appoint,
     drop_wish,
     ensure_primacy,
@@ -56,7 +56,7 @@ def test_where_there_is_none(fake: FakeApi) -> None:
 def test_the_first_holder_is_appointed_once(api: Api) -> None:
     assert appoint(api, "valkey", "sessions", ONE, candidates=ALL)
     lease = read(api)
-    assert lease.holder == Seat(ONE)
+    assert lease.holder == HolderIdentity(ONE)
     assert lease.candidates == frozenset(ALL)
     assert appoint(api, "valkey", "sessions", ONE, candidates=ALL)
     assert not appoint(api, "valkey", "sessions", TWO, candidates=ALL)
@@ -65,29 +65,31 @@ def test_the_first_holder_is_appointed_once(api: Api) -> None:
 
 def test_of_two_that_write_one_is_refused(api: Api) -> None:
     lease = read(api)
-    api.replace(PATH, handed_to(lease, Seat(ZERO, "a"), candidates=ALL))
+    api.replace(PATH, handed_to(lease, HolderIdentity(ZERO, "a"), candidates=ALL))
     with pytest.raises(ApiConflict):
-        api.replace(PATH, handed_to(lease, Seat(ONE, "b"), candidates=ALL))
-    assert read(api).holder == Seat(ZERO, "a")
+        api.replace(PATH, handed_to(lease, HolderIdentity(ONE, "b"), candidates=ALL))
+    assert read(api).holder == HolderIdentity(ZERO, "a")
 
 
 def test_who_yields_is_named_until_it_has(api: Api) -> None:
-    api.replace(PATH, handed_to(read(api), Seat(ZERO, "a"), candidates=ALL))
-    api.replace(PATH, handed_to(read(api), Seat(ONE, "b"), candidates=ALL, yielding=Seat(ZERO, "a")))
+    api.replace(PATH, handed_to(read(api), HolderIdentity(ZERO, "a"), candidates=ALL))
+    api.replace(
+        PATH, handed_to(read(api), HolderIdentity(ONE, "b"), candidates=ALL, yielding=HolderIdentity(ZERO, "a"))
+    )
     lease = read(api)
-    assert (lease.holder, lease.yielding, lease.transitions) == (Seat(ONE, "b"), Seat(ZERO, "a"), 2)
-    api.replace(PATH, handed_to(lease, Seat(ONE, "b"), candidates=(ONE,)))
+    assert (lease.holder, lease.yielding, lease.transitions) == (HolderIdentity(ONE, "b"), HolderIdentity(ZERO, "a"), 2)
+    api.replace(PATH, handed_to(lease, HolderIdentity(ONE, "b"), candidates=(ONE,)))
     lease = read(api)
     assert (lease.yielding, lease.candidates, lease.transitions) == (None, frozenset({ONE}), 2)
 
 
 def test_a_wish_is_gone_with_another_holder(api: Api) -> None:
-    api.replace(PATH, handed_to(read(api), Seat(ZERO, "a"), candidates=ALL))
+    api.replace(PATH, handed_to(read(api), HolderIdentity(ZERO, "a"), candidates=ALL))
     wish_for(api, "valkey", "sessions", TWO)
     assert read(api).wish == TWO
-    api.replace(PATH, handed_to(read(api), Seat(ZERO, "a"), candidates=ALL))
+    api.replace(PATH, handed_to(read(api), HolderIdentity(ZERO, "a"), candidates=ALL))
     assert read(api).wish == TWO
-    api.replace(PATH, handed_to(read(api), Seat(TWO, "c"), candidates=ALL))
+    api.replace(PATH, handed_to(read(api), HolderIdentity(TWO, "c"), candidates=ALL))
     assert read(api).wish is None
     wish_for(api, "valkey", "sessions", None)
     assert read(api).wishes_any
@@ -98,11 +100,11 @@ def test_a_wish_is_gone_with_another_holder(api: Api) -> None:
 def test_that_the_holder_is_not_reached_is_said_until_it_renews(api: Api) -> None:
     appoint(api, "valkey", "sessions", ZERO, candidates=ALL)
     before = read(api)
-    api.replace(PATH, reported(before, Seat(ONE, "a")))
+    api.replace(PATH, reported(before, HolderIdentity(ONE, "a")))
     lease = read(api)
-    assert lease.unreached_by == Seat(ONE, "a")
+    assert lease.unreached_by == HolderIdentity(ONE, "a")
     assert (lease.holder, lease.candidates, lease.transitions) == (before.holder, before.candidates, before.transitions)
-    api.replace(PATH, handed_to(lease, Seat(ZERO, "b"), candidates=ALL))
+    api.replace(PATH, handed_to(lease, HolderIdentity(ZERO, "b"), candidates=ALL))
     assert read(api).unreached_by is None
 
 

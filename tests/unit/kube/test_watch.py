@@ -9,9 +9,8 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.kube.access import connect
+from valkeyctl.kube.client import Follow, connect
 from valkeyctl.kube.errors import ApiForbidden, ApiUnreachable, KubeError
-from valkeyctl.kube.watch import Follow
 
 COLLECTION = "/api/v1/namespaces/valkey/configmaps"
 PATH = f"{COLLECTION}/one"

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from components import make
-from components.architectures import INSTANCES
+from components.args.defaults import INSTANCES
 from policies.evaluate import evaluate, evaluate_stack
 from policies.model import Context, Resource
 from policies.rules import BY_NAME

@@ -1,6 +1,6 @@
 """Wrong stack configs and what a person is told about each, word for word."""
 
-from components.architectures import keys_of
+from components.args.defaults import keys_of
 from tests.unit.settings.bad import Bad
 from tests.unit.settings.bad import bad as _bad
 from tests.unit.settings.bad_datasets import BAD_DATASETS

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from components import problems
-from components.architectures import INSTANCES, keys_of
-from components.not_yet import NOT_YET
+from components.args import validation
+from components.args.defaults import INSTANCES, keys_of
+from components.args.instance import NOT_YET
 from settings import load, parse
 from tests.unit.settings.bad_configs import BAD, DEFAULTS
-from valkeyctl.lifecycle.pulumi_compat import EXIT_ERROR_LOGGED
+from valkeyctl.providers.pulumi_compat import EXIT_ERROR_LOGGED
 
 PATH = "valkey:instances.sessions"
 NAME = "an instance's name is a DNS label: small letters, digits and hyphens, a letter first, no hyphen last"
@@ -145,7 +145,7 @@ def test_no_instance(instances: Any) -> None:
 
 
 def test_the_hint_for_no_instance_does_not_depend_on_the_default_wording(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(problems._REASONS, "missing", "any text")
+    monkeypatch.setitem(validation._REASONS, "missing", "any text")
     (line,) = told(None)
     assert "pulumi config set" in line
 

@@ -6,9 +6,8 @@ from typing import Any
 import pytest
 
 from components import FailoverArgs, ReplicaArgs
-from components.architectures import InstanceArgs, keys_of
-from components.args import ClusterArgs
-from components.overlay import laid_over
+from components.args.defaults import InstanceArgs, keys_of, laid_over
+from components.args.instance import ClusterArgs
 from settings import Settings, parse
 
 

@@ -14,8 +14,8 @@ import jsonschema
 import pytest
 import yaml
 
-from components.architectures import INSTANCES, OF_ONE_INSTANCE, keys_of
-from components.versions import SETTINGS
+from components.args.defaults import INSTANCES, OF_ONE_INSTANCE, keys_of
+from components.config.versions import SETTINGS
 from settings import parse
 from tests.unit.settings.bad_configs import BAD
 

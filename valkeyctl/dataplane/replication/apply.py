@@ -1,20 +1,27 @@
-"""Carry out steps at the servers of one dataset."""
+"""Execution of plan steps as Valkey commands, and the reconcile of a replication group."""
 
 from __future__ import annotations
 
 import time
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 
-from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.dial import Dialer
-from valkeyctl.dataplane.links import Links
-from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.dataplane.observe import TIMEOUT_S
-from valkeyctl.dataplane.replication import steps
-from valkeyctl.dataplane.replication.steps import Action
-from valkeyctl.dataplane.session import Command, Session
-from valkeyctl.dataplane.wire import ROLE, SAY_HOW_FAR, is_primary
+from valkeyctl.dataplane import errors, reconcile
+from valkeyctl.dataplane.client import Command, Dialer, Session
+from valkeyctl.dataplane.cluster.observe import MAX_PARALLEL, TIMEOUT_S
+from valkeyctl.dataplane.cluster.parse import ROLE, SAY_HOW_FAR, is_primary
+from valkeyctl.dataplane.model import Directory, Endpoint, Member
+from valkeyctl.dataplane.plan import Plan
+from valkeyctl.dataplane.pool import ConnectionPool, MemberTracker
+from valkeyctl.dataplane.progress import Progress
+from valkeyctl.dataplane.replication import plan as replication_plan
+from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
+from valkeyctl.dataplane.replication.observe import ask
+from valkeyctl.dataplane.replication.plan import Action, plan
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Carry out steps at the servers of one dataset.
 
 COMMANDS_NEEDED: tuple[str, ...] = (
     "client|kill",
@@ -32,8 +39,8 @@ HURRY_S, HURRY_EVERY_S = 0.5, 0.005
 
 # What a server says when a step had taken effect already: it isn't a failure then.
 _TOOK_EFFECT: Mapping[type[Action], tuple[str, ...]] = {
-    steps.HandOver: ("FAILOVER is not valid when server is a replica", "FAILOVER already in progress"),
-    steps.AbortHandOver: ("No failover in progress",),
+    replication_plan.Switchover: ("FAILOVER is not valid when server is a replica", "FAILOVER already in progress"),
+    replication_plan.AbortSwitchover: ("No failover in progress",),
 }
 
 
@@ -42,14 +49,14 @@ def apply(step: Action, endpoints: Mapping[Member, Endpoint], dialer: Dialer, *,
 
     Raises `errors.Unreachable`, `errors.Refused` or `errors.ErrorReply`.
     """
-    with Links(dialer, timeout_s=timeout_s, max_parallel=1) as links:
+    with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=1) as links:
         failed = apply_all(links, [step], endpoints)
     for error in failed.values():
         raise error
 
 
 def apply_all(
-    links: Links, todo: Sequence[Action], endpoints: Mapping[Member, Endpoint]
+    links: ConnectionPool, todo: Sequence[Action], endpoints: Mapping[Member, Endpoint]
 ) -> Mapping[Action, errors.ValkeyctlError]:
     """Carry out steps at all their members at once, those of one member in order and in one round trip.
 
@@ -68,7 +75,7 @@ def apply_all(
 
     for member, told in links.each({member: endpoints[member] for member in by_member}, talk).items():
         failed.update(dict.fromkeys(by_member[member], told) if isinstance(told, errors.ValkeyctlError) else told)
-    heirs = {step.heir for step in todo if isinstance(step, steps.HandOver) and step not in failed}
+    heirs = {step.heir for step in todo if isinstance(step, replication_plan.Switchover) and step not in failed}
     # What goes wrong there is no failure of the step: it only takes longer then.
     links.each({heir: endpoints[heir] for heir in heirs if heir in endpoints}, _hurry)
     return failed
@@ -86,16 +93,16 @@ def _carry_out(session: Session, todo: Sequence[Action]) -> Mapping[Action, erro
 
 def _commands(step: Action, at: Endpoint) -> list[Command]:
     match step:
-        case steps.Announce():
+        case replication_plan.Announce():
             # Whoever it is linked to hears the name when it connects again, which costs no copy.
             return [("CONFIG", "SET", "replica-announce-ip", at.host), ("CLIENT", "KILL", "TYPE", "primary")]
-        case steps.Promote():
+        case replication_plan.Promote():
             return [("REPLICAOF", "NO", "ONE")]
-        case steps.Replicate(to=to) | steps.Demote(to=to):
+        case replication_plan.Replicate(to=to) | replication_plan.Demote(to=to):
             return [("REPLICAOF", to.host, to.port)]
-        case steps.HandOver(to=to):
-            return [("FAILOVER", "TO", to.host, to.port, "TIMEOUT", steps.HANDOVER_TIMEOUT_MS)]
-        case steps.AbortHandOver():
+        case replication_plan.Switchover(to=to):
+            return [("FAILOVER", "TO", to.host, to.port, "TIMEOUT", replication_plan.HANDOVER_TIMEOUT_MS)]
+        case replication_plan.AbortSwitchover():
             return [("FAILOVER", "ABORT")]
 
 
@@ -116,3 +123,58 @@ def _hurry(session: Session) -> None:
         if not isinstance(told, bytes) or is_primary(told):
             return
         time.sleep(HURRY_EVERY_S)
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Bring one dataset into the declared state: the common loop over what is seen, planned and done here.
+
+Decide = Callable[[ReplicationSpec, ReplicationView], Plan[Action]]
+
+
+def converge(
+    spec: ReplicationSpec,
+    directory: Directory,
+    dialer: Dialer,
+    *,
+    deadline_s: float,
+    progress: Callable[[Progress], None],
+    may_go_on: Callable[[], None],
+    timeout_s: float = TIMEOUT_S,
+    missing_since: Mapping[Member, float] | None = None,
+    settle_s: float = reconcile.SETTLE_S,
+    decide: Decide = plan,
+) -> ReplicationView:
+    """Bring the dataset into the declared state; returns the observation that shows it. See `loop.run`.
+
+    `directory` is asked before the observations, `missing_since` is as for a `MemberTracker`, `decide` is the planner.
+    """
+    with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=MAX_PARALLEL) as links:
+        lookout = MemberTracker[ServerView](directory, lambda at: ask(links, spec, at), missing_since=missing_since)
+        work = _Work(spec, links, lookout, decide)
+        return reconcile.run(work, deadline_s=deadline_s, progress=progress, may_go_on=may_go_on, settle_s=settle_s)
+
+
+@dataclass
+class _Work:
+    """See `loop.Work`."""
+
+    spec: ReplicationSpec
+    links: ConnectionPool
+    lookout: MemberTracker[ServerView]
+    planner: Decide
+
+    @property
+    def name(self) -> str:
+        return self.spec.instance
+
+    def look(self) -> ReplicationView:
+        return ReplicationView(self.spec.instance, self.lookout.look())
+
+    def decide(self, view: ReplicationView) -> Plan[Action]:
+        return self.planner(self.spec, view)
+
+    def carry_out(self, todo: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
+        return apply_all(self.links, todo, self.lookout.endpoints)
+
+    def summarize(self, view: ReplicationView) -> str:
+        return f"{len(view.nodes)} of {len(view.outcomes)} members answer"

@@ -1,4 +1,4 @@
-"""Ask every member of one dataset what it is, all at once, in one round trip each."""
+"""Parallel observation of a replication group's servers."""
 
 from __future__ import annotations
 
@@ -6,15 +6,12 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.dial import Dialer
-from valkeyctl.dataplane.links import Links
-from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.dataplane.observe import MAX_PARALLEL, TIMEOUT_S, disk_trouble_of, outcome_of, patiently
-from valkeyctl.dataplane.replication import wire
-from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.dataplane.replication.view import Outcome, ReplicationView, ServerView
-from valkeyctl.dataplane.session import Session
-from valkeyctl.dataplane.translate import where
+from valkeyctl.dataplane.client import Dialer, Session
+from valkeyctl.dataplane.cluster.observe import MAX_PARALLEL, TIMEOUT_S, disk_trouble_of, outcome_of, patiently
+from valkeyctl.dataplane.model import Endpoint, Member, where
+from valkeyctl.dataplane.pool import ConnectionPool
+from valkeyctl.dataplane.replication import parse
+from valkeyctl.dataplane.replication.model import Outcome, ReplicationSpec, ReplicationView, ServerView
 
 
 def observe(
@@ -31,13 +28,13 @@ def observe(
     """
 
     def once() -> ReplicationView:
-        with Links(dialer, timeout_s=timeout_s, max_parallel=MAX_PARALLEL) as links:
+        with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=MAX_PARALLEL) as links:
             return ReplicationView(spec.instance, ask(links, spec, endpoints))
 
     return patiently(once)
 
 
-def ask(links: Links, spec: ReplicationSpec, endpoints: Mapping[Member, Endpoint]) -> Mapping[Member, Outcome]:
+def ask(links: ConnectionPool, spec: ReplicationSpec, endpoints: Mapping[Member, Endpoint]) -> Mapping[Member, Outcome]:
     """As `observe`, over connections that stay open: an outcome for every member."""
     wanted = {member: endpoints[member] for member in spec.everybody if member in endpoints}
     told = links.each(wanted, _ask)
@@ -45,13 +42,13 @@ def ask(links: Links, spec: ReplicationSpec, endpoints: Mapping[Member, Endpoint
 
 
 def _ask(session: Session) -> ServerView:
-    info, announced = session.ask(wire.WHOLE_OBSERVATION)
+    info, announced = session.ask(parse.WHOLE_OBSERVATION)
     for reply in (info, announced):
         if isinstance(reply, errors.ValkeyctlError):
             raise reply
     try:
-        node = wire.server_view(session.endpoint, info, announced)
-    except wire.StillLoading as e:
+        node = parse.server_view(session.endpoint, info, announced)
+    except parse.StillLoading as e:
         raise errors.Loading("the server still reads its dataset", where=where(session.endpoint)) from e
     except (ValueError, LookupError) as e:
         raise errors.NotUnderstood(

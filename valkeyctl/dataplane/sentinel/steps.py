@@ -1,7 +1,4 @@
-"""The steps of a plan for Sentinels: frozen records that say what to do where, and describe themselves.
-
-No step holds a password: whoever carries it out has it.
-"""
+"""The steps of a Sentinel plan."""
 
 from __future__ import annotations
 
@@ -11,6 +8,10 @@ from typing import ClassVar
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.sentinel.model import Parameters
 from valkeyctl.dataplane.steps import AtMember
+
+# The steps of a plan for Sentinels: frozen records that say what to do where, and describe themselves.
+#
+# No step holds a password: whoever carries it out has it.
 
 
 @dataclass(frozen=True)
@@ -29,7 +30,7 @@ class Monitor(AtMember):
 
 
 @dataclass(frozen=True)
-class MonitorAnew(Monitor):
+class Remonitor(Monitor):
     """The same at a Sentinel that monitors another server under the name, and has forgotten that by then.
 
     Only after what the Sentinels tell each other every 2 s hasn't mended it.
@@ -121,7 +122,7 @@ class SetAuth(AtMember):
 
 
 @dataclass(frozen=True)
-class ConnectAnew(SetAuth):
+class Reconnect(SetAuth):
     """The same at a Sentinel that asks another server in the place of one. It hears within 10 s whom it asks then."""
 
     settles_in_s: ClassVar[float] = 12.0
@@ -195,7 +196,7 @@ class Coordinate(AtMember):
 
 
 @dataclass(frozen=True)
-class HandOver(AtMember):
+class Switchover(AtMember):
     """The same with a Sentinel that can't: the servers hand over between them, then the Sentinel follows.
 
     `member` is the primary, which holds writes back for at most `timeout_ms` until the replica has all. `target` is how
@@ -216,18 +217,18 @@ class HandOver(AtMember):
 
 Action = (
     Monitor
-    | MonitorAnew
+    | Remonitor
     | Remove
     | Drop
     | StandDown
     | SetParameters
     | SetQuorum
     | SetAuth
-    | ConnectAnew
+    | Reconnect
     | Reset
     | SetPriority
     | AskServers
     | Follow
     | Coordinate
-    | HandOver
+    | Switchover
 )

@@ -7,26 +7,30 @@ from dataclasses import replace
 import pytest
 
 from tests.unit.dataplane.replication.world import PORT, World
-from valkeyctl.dataplane import Absent, Blocked, Done, Member, Phase, Role, Unreachable, Why
-from valkeyctl.dataplane.model import Address
-from valkeyctl.dataplane.replication.history import Lineage
-from valkeyctl.dataplane.replication.knowledge import MOST_LAG_BYTES, Knowledge
-from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.dataplane.replication.plan import plan
-from valkeyctl.dataplane.replication.plan_primary import settled_primary
-from valkeyctl.dataplane.replication.report import report
-from valkeyctl.dataplane.replication.steps import (
-    AbortHandOver,
+from valkeyctl.dataplane.cluster.conditions import Phase
+from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.plan import Blocked, Done, Round
+from valkeyctl.dataplane.replication.conditions import report
+from valkeyctl.dataplane.replication.election import MOST_LAG_BYTES, ReplicationState, settled_primary
+from valkeyctl.dataplane.replication.model import (
+    History,
+    Lineage,
+    Outcome,
+    ReplicationSpec,
+    ReplicationView,
+    SwitchoverState,
+)
+from valkeyctl.dataplane.replication.plan import (
+    AbortSwitchover,
     Action,
     Announce,
     Demote,
-    HandOver,
     Promote,
     Replicate,
+    Switchover,
+    plan,
 )
-from valkeyctl.dataplane.replication.view import Handover, History, Outcome, ReplicationView
-from valkeyctl.dataplane.rounds import Round
-from valkeyctl.dataplane.view import ReplicaLink
+from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable, Why
 
 SPEC = ReplicationSpec("t", 2, formed=True)
 A, B, C = SPEC.members
@@ -369,18 +373,18 @@ def test_nobody_is_taken_from_a_primary_that_only_we_cannot_reach() -> None:
 def test_who_took_over_counts_once_the_recorded_primary_has_been_away_for_long() -> None:
     """It may come back as a second primary, and is the former one then, not the one that stays."""
     spec, world = replace(SPEC, last_primary=0), formed()
-    assert settled_primary(Knowledge(spec, world.view())) == A
+    assert settled_primary(ReplicationState(spec, world.view())) == A
     stray(world, B)
     world.here[C].upstream = B
     world.settle()
     both = world.view()
-    assert settled_primary(Knowledge(spec, both)) == A
-    assert settled_primary(Knowledge(spec, silent(both, A, for_s=1.0))) is None, "it may be back in a moment"
+    assert settled_primary(ReplicationState(spec, both)) == A
+    assert settled_primary(ReplicationState(spec, silent(both, A, for_s=1.0))) is None, "it may be back in a moment"
     away = silent(both, A)
-    assert settled_primary(Knowledge(spec, away)) == B
+    assert settled_primary(ReplicationState(spec, away)) == B
     theirs = replace(spec, decided_elsewhere=True)
-    assert settled_primary(Knowledge(theirs, away)) is None, "it isn't theirs yet who decide"
-    assert settled_primary(Knowledge(replace(theirs, last_primary=1), both)) == B
+    assert settled_primary(ReplicationState(theirs, away)) is None, "it isn't theirs yet who decide"
+    assert settled_primary(ReplicationState(replace(theirs, last_primary=1), both)) == B
 
 
 # --- replicas and members --------------------------------------------------------------------------------------------
@@ -431,7 +435,7 @@ def test_a_server_of_another_kind_or_a_twin_is_refused_before_anything_else() ->
 
 def test_the_role_goes_to_who_is_wished_for_as_the_primary_lists_it() -> None:
     spec = replace(SPEC, primary=2)
-    assert actions(formed().view(), spec) == (HandOver(A, C, name(C)),)
+    assert actions(formed().view(), spec) == (Switchover(A, C, name(C)),)
 
 
 @pytest.mark.parametrize("facts", [{"link": DOWN}, {"link": ReplicaLink(up=True, syncing=True, was_up=True)}])
@@ -448,32 +452,32 @@ def test_a_leaving_primary_hands_over_first_and_leaving_members_are_left_alone()
     away = ReplicationSpec("t", 1, formed=True)
     kept = ReplicationView("t", {**world.view().outcomes})
     assert plan(replace(away, leaving=(C,)), kept) == Done()
-    world.take(HandOver(A, C, name(C)))
+    world.take(Switchover(A, C, name(C)))
     world.settle()
     assert Replicate(B, C, name(C)) in actions(world.view(), replace(away, leaving=(C,)))
     world.here[B].upstream = C
     world.settle()
-    assert actions(world.view(), replace(away, leaving=(C,))) == (HandOver(C, A, name(A)),)
+    assert actions(world.view(), replace(away, leaving=(C,))) == (Switchover(C, A, name(A)),)
     found = report(replace(away, leaving=(C,)), world.view())
     assert found.condition("OnePrimary").reason == "PrimaryLeaves"
 
 
 def test_while_a_handover_is_under_way_nothing_else_is_done() -> None:
     spec = replace(SPEC, primary=1)
-    stuck = change(formed().view(), A, handover=Handover.WAITING)
+    stuck = change(formed().view(), A, handover=SwitchoverState.WAITING)
     stuck = change(stuck, C, upstream=name(B))
-    assert actions(stuck, spec) == (AbortHandOver(A),)
+    assert actions(stuck, spec) == (AbortSwitchover(A),)
     assert "its handover ends" in waits(stuck, replace(spec, decided_elsewhere=True))
 
 
 def test_a_primary_that_stepped_back_takes_its_role_again_only_if_the_other_has_not_taken_it() -> None:
-    view = change(formed().view(), A, role=Role.REPLICA, upstream=name(B), link=DOWN, handover=Handover.RUNNING)
-    assert actions(view) == (AbortHandOver(A),)
+    view = change(formed().view(), A, role=Role.REPLICA, upstream=name(B), link=DOWN, handover=SwitchoverState.RUNNING)
+    assert actions(view) == (AbortSwitchover(A),)
     taken = change(view, B, role=Role.PRIMARY, upstream=None, link=None)
     assert "its handover ends" in waits(taken)
     assert "its handover ends" in waits(silent(view, B, for_s=1.0))
-    assert actions(silent(view, B)) == (AbortHandOver(A),)
-    assert actions(gone(view, B)) == (AbortHandOver(A),)
+    assert actions(silent(view, B)) == (AbortSwitchover(A),)
+    assert actions(gone(view, B)) == (AbortSwitchover(A),)
 
 
 # --- streams ---------------------------------------------------------------------------------------------------------

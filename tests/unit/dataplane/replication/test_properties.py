@@ -14,12 +14,12 @@ from hypothesis import strategies as st
 
 from tests.budget import examples
 from tests.unit.dataplane.replication.world import World
-from valkeyctl.dataplane import Blocked, Done, Phase, Role
+from valkeyctl.dataplane.cluster.conditions import Phase
+from valkeyctl.dataplane.plan import Blocked, Done, Round
+from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.dataplane.replication.plan import plan
-from valkeyctl.dataplane.replication.report import report
-from valkeyctl.dataplane.replication.steps import Action, Promote
-from valkeyctl.dataplane.rounds import Round
+from valkeyctl.dataplane.replication.plan import Action, Promote, plan
+from valkeyctl.dataplane.view import Role
 
 MOST_ROUNDS = 20
 HAPPENINGS = [

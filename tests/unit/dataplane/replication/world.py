@@ -9,21 +9,20 @@ from __future__ import annotations
 import itertools
 from dataclasses import dataclass, field, replace
 
-from valkeyctl.dataplane import Absent, Endpoint, Member, Role, Unreachable, Why, pod_name
-from valkeyctl.dataplane.replication import steps
-from valkeyctl.dataplane.replication.history import Lineage
-from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.dataplane.replication.steps import Action
-from valkeyctl.dataplane.replication.view import (
-    Address,
-    Handover,
+from valkeyctl.dataplane.model import Address, Endpoint, Member, pod_name
+from valkeyctl.dataplane.replication import plan
+from valkeyctl.dataplane.replication.model import (
     History,
+    Lineage,
     ListedReplica,
     Outcome,
+    ReplicationSpec,
     ReplicationView,
     ServerView,
+    SwitchoverState,
 )
-from valkeyctl.dataplane.view import ReplicaLink
+from valkeyctl.dataplane.replication.plan import Action
+from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable, Why
 
 PORT = 6379
 WRITE_BYTES = 10
@@ -169,7 +168,7 @@ class World:
                 for other in self.all
                 if other.upstream == member and other.linked
             ),
-            handover=Handover.NONE,
+            handover=SwitchoverState.NONE,
             uptime_s=self.now - server.started_at,
             cut_off_s=self.now - server.cut_off_at if server.was_linked and not server.linked else None,
             established=not replica and server.followed,
@@ -190,14 +189,14 @@ class World:
         """Carry out a step as a server would, and judge it."""
         server = self.here[step.member]
         match step:
-            case steps.Announce():
+            case plan.Announce():
                 server.announces = True
-            case steps.Promote():
+            case plan.Promote():
                 self._promote(server)
-            case steps.Replicate(primary=primary, to=to) | steps.Demote(primary=primary, to=to):
+            case plan.Replicate(primary=primary, to=to) | plan.Demote(primary=primary, to=to):
                 _ensure(to == self.address(primary), "a member is told the name of another")
-                self._replicate(server, self.here[primary], told=isinstance(step, steps.Demote))
-            case steps.HandOver(heir=heir):
+                self._replicate(server, self.here[primary], told=isinstance(step, plan.Demote))
+            case plan.Switchover(heir=heir):
                 other = self.here[heir]
                 _ensure(server.role is Role.PRIMARY and other.linked and other.upstream == server.member, "in sync")
                 self._sync(other)
@@ -205,7 +204,7 @@ class World:
                 other.role, other.upstream, other.linked = Role.PRIMARY, None, False
                 server.role, server.upstream, server.linked = Role.REPLICA, other.member, False
                 self._sync(server)
-            case steps.AbortHandOver():
+            case plan.AbortSwitchover():
                 raise Unsafe("there is no handover to give up")
 
     def _promote(self, server: Server) -> None:

@@ -15,15 +15,14 @@ from tests.unit.dataplane.sentinel.views import (
     without_server,
 )
 from tests.unit.dataplane.sentinel.world import NAME, address, formed, member, spec_of
-from valkeyctl.dataplane import Role
 from valkeyctl.dataplane.model import Address
-from valkeyctl.dataplane.rounds import Blocked, Done, Round
+from valkeyctl.dataplane.plan import Blocked, Done, Round
 from valkeyctl.dataplane.sentinel import steps
-from valkeyctl.dataplane.sentinel.knowledge import Knowledge
-from valkeyctl.dataplane.sentinel.model import Parameters, sentinel
+from valkeyctl.dataplane.sentinel.conditions import AGREE, report
+from valkeyctl.dataplane.sentinel.model import Parameters, SentinelsView, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
-from valkeyctl.dataplane.sentinel.report import AGREE, report
-from valkeyctl.dataplane.sentinel.view import SentinelsView
+from valkeyctl.dataplane.sentinel.state import SentinelState
+from valkeyctl.dataplane.view import Role
 
 
 def test_at_the_goal_nothing_is_done() -> None:
@@ -44,7 +43,7 @@ def test_who_is_astray_is_told_anew_one_at_a_time_after_a_while(elsewhere: Addre
     view = monitoring(monitoring(world.view(), 1, address=elsewhere), 3, address=elsewhere)
     what = plan(world.spec, view)
     assert isinstance(what, Round)
-    assert what.actions == (steps.MonitorAnew(sentinel(1), NAME, address(0), 3, Parameters()),)
+    assert what.actions == (steps.Remonitor(sentinel(1), NAME, address(0), 3, Parameters()),)
     assert what.actions[0].sure_in_s >= 3 * 2, "the Sentinels have had three chances to mend it themselves"
 
 
@@ -108,14 +107,14 @@ def two_primaries(newer: int, older: int) -> SentinelsView:
     ],
 )
 def test_who_is_the_primary(newer: int, older: int, live: int) -> None:
-    found = Knowledge(SPEC, two_primaries(newer, older)).live
+    found = SentinelState(SPEC, two_primaries(newer, older)).live
     assert found is not None
     assert found.member == member(live)
 
 
 def test_the_newest_word_counts_only_if_a_server_agrees() -> None:
     view = monitoring(formed().view(), 0, address=address(1), config_epoch=9)
-    found = Knowledge(SPEC, view).live
+    found = SentinelState(SPEC, view).live
     assert found is not None
     assert found.member == member(0), "member 1 calls itself a replica"
 
@@ -135,7 +134,7 @@ def test_two_primaries_without_a_word_are_for_a_person() -> None:
 def test_an_empty_server_is_not_taken_for_the_primary_while_the_monitored_one_is_silent() -> None:
     """One that started as primary while the real one is away, before the Sentinels fail over."""
     view = with_server(without_server(formed().view(), 0), 1, role=Role.PRIMARY, primary=None, link=None)
-    assert Knowledge(SPEC, view).live is None
+    assert SentinelState(SPEC, view).live is None
     what = plan(SPEC, view)
     assert isinstance(what, Round)
     assert what.actions == ()

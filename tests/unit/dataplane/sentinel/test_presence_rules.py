@@ -8,20 +8,19 @@ import pytest
 
 from tests.unit.dataplane.sentinel.views import with_sentinel
 from tests.unit.dataplane.sentinel.world import formed, id_of, spec_of
-from valkeyctl.dataplane import Credentials
-from valkeyctl.dataplane.dial import DirectDialer
-from valkeyctl.dataplane.links import Links
-from valkeyctl.dataplane.rounds import Blocked, Done, Round
-from valkeyctl.dataplane.sentinel.converge import SentinelWork
+from valkeyctl.dataplane.client import Credentials, DirectDialer
+from valkeyctl.dataplane.plan import Blocked, Done, Round
+from valkeyctl.dataplane.pool import ConnectionPool
+from valkeyctl.dataplane.sentinel.apply import SentinelWork
+from valkeyctl.dataplane.sentinel.model import SentinelView
 from valkeyctl.dataplane.sentinel.plan import plan
-from valkeyctl.dataplane.sentinel.view import SentinelView
 
 
 @pytest.mark.parametrize("facts", [{"down": True}, {"linked": False}])
 def test_an_up_waits_until_each_sentinel_reaches_the_replicas(facts: dict[str, bool]) -> None:
     """Seen after a roll of Sentinels: `up` said Ready, and the last one could have promoted nobody yet."""
     world = formed()
-    nobody = Links(DirectDialer(Credentials()), timeout_s=1, max_parallel=1)
+    nobody = ConnectionPool(DirectDialer(Credentials()), timeout_s=1, max_parallel=1)
     work = SentinelWork(world.spec, dict, dict, (nobody, nobody))
     assert work.decide(world.view()) == Done()
 

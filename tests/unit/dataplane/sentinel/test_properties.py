@@ -14,10 +14,10 @@ from hypothesis import strategies as st
 
 from tests.unit.dataplane.sentinel.world import Server, Watch, World, address, member, spec_of
 from valkeyctl.dataplane.model import Address
-from valkeyctl.dataplane.rounds import Done, Round
+from valkeyctl.dataplane.plan import Done, Round
+from valkeyctl.dataplane.sentinel.conditions import report
 from valkeyctl.dataplane.sentinel.model import Parameters, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
-from valkeyctl.dataplane.sentinel.report import report
 
 MOST_ROUNDS = 60
 

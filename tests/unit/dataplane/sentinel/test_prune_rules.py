@@ -18,11 +18,10 @@ from tests.unit.dataplane.sentinel.views import (
     without_server,
 )
 from tests.unit.dataplane.sentinel.world import NAME, World, formed, id_of, spec_of
-from valkeyctl.dataplane.rounds import Round
+from valkeyctl.dataplane.plan import Round
 from valkeyctl.dataplane.sentinel import steps
-from valkeyctl.dataplane.sentinel.model import sentinel
+from valkeyctl.dataplane.sentinel.model import SentinelsView, SentinelView, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
-from valkeyctl.dataplane.sentinel.view import SentinelsView, SentinelView
 
 
 def test_who_is_refused_by_another_sentinel_finds_it_anew_one_at_a_time() -> None:

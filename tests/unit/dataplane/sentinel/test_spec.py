@@ -9,8 +9,7 @@ import pytest
 from tests.unit.dataplane.sentinel.views import SPEC
 from tests.unit.dataplane.sentinel.world import NAME, address, id_of, member, spec_of
 from valkeyctl.dataplane.model import Address
-from valkeyctl.dataplane.sentinel.model import Parameters, SentinelSpec, sentinel
-from valkeyctl.dataplane.sentinel.view import Monitored
+from valkeyctl.dataplane.sentinel.model import Monitored, Parameters, SentinelSpec, sentinel
 
 BAD: list[tuple[str, Callable[[], object]]] = [
     ("can't be a monitored name", lambda: SentinelSpec("*", SPEC.servers, 3, 2)),

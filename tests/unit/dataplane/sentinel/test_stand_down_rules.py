@@ -18,13 +18,12 @@ from tests.unit.dataplane.sentinel.views import (
     without_server,
 )
 from tests.unit.dataplane.sentinel.world import address, formed, spec_of
-from valkeyctl.dataplane import Member, Role
-from valkeyctl.dataplane.rounds import Round
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.plan import Round
 from valkeyctl.dataplane.sentinel import steps
-from valkeyctl.dataplane.sentinel.model import SentinelSpec, sentinel
+from valkeyctl.dataplane.sentinel.model import SentinelSpec, SentinelsView, SentinelView, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
-from valkeyctl.dataplane.sentinel.view import SentinelsView, SentinelView
-from valkeyctl.dataplane.view import ReplicaLink
+from valkeyctl.dataplane.view import ReplicaLink, Role
 
 
 def without_a_primary(view: SentinelsView | None = None) -> SentinelsView:

@@ -5,16 +5,15 @@ from __future__ import annotations
 import pytest
 
 from tests.unit.dataplane.sentinel.world import NAME, address, member
-from valkeyctl.dataplane import Credentials
+from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.apply import SERVER_COMMANDS_NEEDED, commands_of
-from valkeyctl.dataplane.sentinel.model import Parameters, Sentinel, sentinel
-from valkeyctl.dataplane.sentinel.rights import SENTINEL_COMMANDS_NEEDED
+from valkeyctl.dataplane.sentinel.model import SENTINEL_COMMANDS_NEEDED, Parameters, Sentinel, sentinel
 
 SECRET = Credentials("watcher", "hunter2")
 ALL_STEPS: list[steps.Action] = [
     steps.Monitor(sentinel(0), NAME, address(0), 2, Parameters()),
-    steps.MonitorAnew(sentinel(0), NAME, address(0), 2, Parameters()),
+    steps.Remonitor(sentinel(0), NAME, address(0), 2, Parameters()),
     steps.Remove(sentinel(0), NAME),
     steps.Drop(sentinel(0), NAME),
     steps.SetParameters(sentinel(0), NAME, Parameters()),
@@ -40,7 +39,7 @@ def test_every_step_says_where_and_what_and_needs_a_listed_right(step: steps.Act
     "step",
     [
         steps.Coordinate(sentinel(0), NAME, member(0), member(1)),
-        steps.HandOver(member(0), NAME, member(1), address(1), sentinel(0), 2000),
+        steps.Switchover(member(0), NAME, member(1), address(1), sentinel(0), 2000),
     ],
 )
 def test_a_handover_says_from_whom_to_whom(step: steps.Action) -> None:
@@ -49,5 +48,5 @@ def test_a_handover_says_from_whom_to_whom(step: steps.Action) -> None:
 
 def test_the_password_goes_only_to_sentinels_that_need_it() -> None:
     told = {type(step).__name__ for step in ALL_STEPS if "hunter2" in repr(commands_of(step, SECRET))}
-    assert told == {"Monitor", "MonitorAnew", "SetAuth"}
+    assert told == {"Monitor", "Remonitor", "SetAuth"}
     assert commands_of(ALL_STEPS[6], Credentials()) == []

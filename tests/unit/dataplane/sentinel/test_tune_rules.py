@@ -8,14 +8,13 @@ import pytest
 
 from tests.unit.dataplane.sentinel.views import SPEC, actions, monitoring, remembering, with_server
 from tests.unit.dataplane.sentinel.world import NAME, formed, spec_of
-from valkeyctl.dataplane import Credentials
-from valkeyctl.dataplane.rounds import Done, Round
+from valkeyctl.dataplane.client import Credentials
+from valkeyctl.dataplane.plan import Done, Round
 from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.apply import commands_of
-from valkeyctl.dataplane.sentinel.model import Parameters, sentinel
+from valkeyctl.dataplane.sentinel.conditions import report
+from valkeyctl.dataplane.sentinel.model import Parameters, SentinelsView, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
-from valkeyctl.dataplane.sentinel.report import report
-from valkeyctl.dataplane.sentinel.view import SentinelsView
 
 
 def test_differing_parameters_are_set() -> None:
@@ -65,7 +64,7 @@ def test_who_asks_another_server_in_the_place_of_one_connects_anew(server: int) 
     what = plan(spec, stays)
     assert isinstance(what, Round)
     those = SPEC.declared if server else (sentinel(2),)
-    assert what.actions == tuple(steps.ConnectAnew(each, NAME, "watcher") for each in those)
+    assert what.actions == tuple(steps.Reconnect(each, NAME, "watcher") for each in those)
     assert report(spec, stays).condition("SentinelsAgree").reason == "OtherServer"
     assert [command[:3] for command in commands_of(what.actions[0], Credentials("watcher", "secret"))] == [
         ("SENTINEL", "SET", NAME)

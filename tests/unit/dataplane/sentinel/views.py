@@ -6,14 +6,12 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from tests.unit.dataplane.sentinel.world import World, address, member, spec_of
-from valkeyctl.dataplane import Endpoint, Unreachable, Why
-from valkeyctl.dataplane.model import Address
-from valkeyctl.dataplane.rounds import Round
+from valkeyctl.dataplane.model import Address, Endpoint
+from valkeyctl.dataplane.plan import Round
 from valkeyctl.dataplane.sentinel import steps
-from valkeyctl.dataplane.sentinel.model import sentinel
+from valkeyctl.dataplane.sentinel.model import SentinelsView, SentinelView, ServerView, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
-from valkeyctl.dataplane.sentinel.view import SentinelsView, SentinelView, ServerView
-from valkeyctl.dataplane.view import Absent
+from valkeyctl.dataplane.view import Absent, Unreachable, Why
 
 SPEC = spec_of()
 STRANGER = Address("elsewhere", 6379)

@@ -4,21 +4,23 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-from valkeyctl.dataplane import Endpoint, Member, Role
-from valkeyctl.dataplane.model import Address
+from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.sentinel import steps
-from valkeyctl.dataplane.sentinel.model import Parameters, Sentinel, SentinelSpec, sentinel
-from valkeyctl.dataplane.sentinel.selection import eligible
-from valkeyctl.dataplane.sentinel.view import (
+from valkeyctl.dataplane.sentinel.model import (
     KnownReplica,
     KnownSentinel,
     Monitored,
+    Parameters,
+    Sentinel,
     SentinelOutcome,
+    SentinelSpec,
     SentinelsView,
     SentinelView,
     ServerView,
+    sentinel,
 )
-from valkeyctl.dataplane.view import Absent, ReplicaLink
+from valkeyctl.dataplane.sentinel.state import eligible
+from valkeyctl.dataplane.view import Absent, ReplicaLink, Role
 
 NAME = "orders"
 DEFAULTS = Parameters()
@@ -112,7 +114,7 @@ class World:
         match step:
             case steps.Monitor():
                 assert step.address == right, "only the living primary is ever monitored"
-                assert watch is None or isinstance(step, steps.MonitorAnew)
+                assert watch is None or isinstance(step, steps.Remonitor)
                 assert watch is None or watch.at != right, "who is right is left alone"
                 self.sentinels[ordinal] = Watch(step.address, 0, step.quorum, step.parameters)
             case steps.Remove():
@@ -148,7 +150,7 @@ class World:
                 assert to.ordinal == self.primary
                 assert self._selects(step.member) == to.ordinal, "it would choose another, and demote the primary"
                 self._fail_over(watch, to.ordinal)
-            case steps.Coordinate(to=to) | steps.HandOver(to=to):
+            case steps.Coordinate(to=to) | steps.Switchover(to=to):
                 by = step.member if isinstance(step, steps.Coordinate) else step.sentinel
                 leader = self.sentinels[by.ordinal]
                 assert leader is not None

@@ -1,0 +1,1 @@
+"""The instance spec: pydantic models of what a user may write, and their validation."""

@@ -1,0 +1,171 @@
+"""Spec keys for Pod scheduling and image pulls: node selector, tolerations, priority class and pull Secrets."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Annotated, Any, Literal, Self
+
+from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, model_validator
+
+from ..names import label_key_problem, label_value_problem
+from .validation import Model, ObjectName, Problem, fail, refuse
+
+if TYPE_CHECKING:
+    from pulumi_kubernetes.core.v1 import PodSpecArgsDict, TolerationArgsDict
+
+
+def _value_problem(value: object) -> str:
+    if isinstance(value, bool | int | float):
+        # To YAML `true` and `1` are none.
+        return f'must be text; write "{str(value).lower()}", in quotes'
+    return label_value_problem(value) if isinstance(value, str) else "must be text"
+
+
+def _node_selector(value: object) -> dict[str, str]:
+    if not isinstance(value, Mapping):
+        fail("must be a mapping from label to value, like {disk: ssd}")
+    labels: dict[str, str] = {str(key): one for key, one in value.items()}
+    found = ((key, label_key_problem(key) or _value_problem(one)) for key, one in labels.items())
+    refuse(Problem((key,), labels[key], reason) for key, reason in found if reason)
+    return labels
+
+
+def _taint_key(value: str) -> str:
+    return fail(problem) if (problem := label_key_problem(value)) else value
+
+
+def _taint_value(value: Any) -> str:
+    return fail(problem) if (problem := _value_problem(value)) else value
+
+
+def _list(example: str) -> BeforeValidator:
+    def check(value: object) -> object:
+        return value if isinstance(value, list | tuple) else fail(f"must be a list, like {example}")
+
+    return BeforeValidator(check)
+
+
+def _name_alone(value: object) -> object:
+    if isinstance(value, Mapping):
+        fail("must be the name alone: `- registry`, not `- name: registry`")
+    return value
+
+
+def _once(names: Sequence[str]) -> Sequence[str]:
+    # The API server takes no list in which one is named twice, and says so in words of its own.
+    refuse(Problem((at,), name, "is named twice") for at, name in enumerate(names) if name in names[:at])
+    return names
+
+
+class Toleration(Model):
+    """A taint of nodes that doesn't keep Pods away."""
+
+    key: Annotated[str, AfterValidator(_taint_key)] | None = Field(
+        default=None,
+        description="Taint key. If omitted, the toleration matches all taints and requires `operator: Exists`.",
+    )
+    operator: Literal["Equal", "Exists"] = Field(
+        default="Equal", description="`Equal` matches taints with the given `value`; `Exists` matches any value."
+    )
+    value: Annotated[str, PlainValidator(_taint_value)] | None = Field(
+        default=None, description="Taint value, for `operator: Equal`."
+    )
+    effect: Literal["NoSchedule", "PreferNoSchedule", "NoExecute"] | None = Field(
+        default=None, description="Taint effect. If omitted, all effects match."
+    )
+    toleration_s: int | None = Field(
+        default=None,
+        description="Seconds for which a Pod stays on a node after it gets a `NoExecute` taint. If omitted, the Pod "
+        "stays indefinitely.",
+    )
+
+    @model_validator(mode="after")
+    def _consistent(self) -> Self:
+        refuse(_toleration_problems(self))
+        return self
+
+
+def _toleration_problems(args: Toleration) -> list[Problem]:
+    found: list[Problem] = []
+    if args.operator == "Exists" and args.value:
+        found.append(Problem(("value",), args.value, "operator: Exists takes any value; remove one of the two"))
+    if args.operator == "Equal" and args.key is None:
+        found.append(Problem((), args, "names no taint: write its key, or operator: Exists for every taint"))
+    if args.toleration_s is not None and args.toleration_s < 0:
+        found.append(Problem(("tolerationSeconds",), args.toleration_s, "must be 0 or more"))
+    elif args.toleration_s is not None and args.effect != "NoExecute":
+        reason = "only effect: NoExecute takes Pods off a node; write that, or remove this"
+        found.append(Problem(("tolerationSeconds",), args.toleration_s, reason))
+    return found
+
+
+PullSecrets = Annotated[
+    Sequence[Annotated[ObjectName, BeforeValidator(_name_alone)]], _list("[registry]"), AfterValidator(_once)
+]
+
+
+class Placement(Model):
+    """What Pods of all kinds take."""
+
+    node_selector: Annotated[Mapping[str, str], PlainValidator(_node_selector)] | None = Field(
+        default=None,
+        description="Labels that a node must have to run the Pods, such as `{disk: ssd}`.",
+    )
+    tolerations: Annotated[Sequence[Toleration], _list("[{key: dedicated, value: valkey}]")] | None = Field(
+        default=None, description="Tolerations of the Pods. See *tolerations*."
+    )
+    priority_class_name: ObjectName | None = Field(
+        default=None, description="PriorityClass of the Pods. Defaults to the cluster's default class."
+    )
+    image_pull_secrets: PullSecrets | None = Field(
+        default=None,
+        description="Names of image pull Secrets in the Pods' namespace, such as `[registry]`. They apply to all "
+        "images.",
+    )
+
+
+def own_or(own: Placement, others: Placement) -> dict[str, Any]:
+    """The fields of a placement: its own, and where it says nothing those of another one."""
+    said = ((name, getattr(own, name)) for name in Placement.model_fields)
+    return {name: getattr(others, name) if value is None else value for name, value in said}
+
+
+def place(spec: PodSpecArgsDict, args: Placement) -> PodSpecArgsDict:
+    """A Pod's spec with its placement. What isn't said isn't there: an empty list would replace all Pods, too."""
+    placed = spec.copy()
+    if args.node_selector:
+        placed["node_selector"] = dict(args.node_selector)
+    if args.tolerations:
+        placed["tolerations"] = [_toleration(one) for one in args.tolerations]
+    if args.priority_class_name:
+        placed["priority_class_name"] = args.priority_class_name
+    if args.image_pull_secrets:
+        placed["image_pull_secrets"] = [{"name": name} for name in args.image_pull_secrets]
+    return placed
+
+
+def _toleration(args: Toleration) -> TolerationArgsDict:
+    made: TolerationArgsDict = {"operator": args.operator}
+    if args.key:
+        made["key"] = args.key
+    if args.value:
+        made["value"] = args.value
+    if args.effect:
+        made["effect"] = args.effect
+    if args.toleration_s is not None:
+        made["toleration_seconds"] = args.toleration_s
+    return made
+
+
+def of_a_trial(args: Placement) -> dict[str, Any] | None:
+    """The same as the API server takes it, for a Pod that runs for a moment; None where nothing is said.
+
+    Such a Pod drives nobody away, and is gone before a taint could end it.
+    """
+    tolerations = [one.model_dump(by_alias=True, exclude_none=True) for one in args.tolerations or ()]
+    fields = {
+        "nodeSelector": dict(args.node_selector or {}),
+        "tolerations": [{key: one[key] for key in one if key != "tolerationSeconds"} for one in tolerations],
+        "imagePullSecrets": [{"name": name} for name in args.image_pull_secrets or ()],
+    }
+    return {key: value for key, value in fields.items() if value} or None

@@ -1,0 +1,194 @@
+"""Spec keys of a set of Sentinels, and their validation."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Annotated, ClassVar, Self
+
+from pydantic import AfterValidator, Field, model_validator
+
+from valkeyctl.dataplane.sentinel.model import Parameters, majority
+
+from ..config.versions import DEFAULT_LINE, image_of
+from ..manifests.tls import Tls
+from ..names import sentinel_name_problem
+from .instance import Amounts, Image, Persistence, Placed, Resources, Version, between
+from .scheduling import Placement
+from .validation import Model, Problem, fail, refuse, yaml_key
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Rules about the arguments of Sentinels.
+
+LEAST_SENTINELS = 3
+#: What is said of Sentinels that concerns their own Pods, as Python and as the stack config have it.
+_OF_PODS = ("replicas", "image", "resources", "persistence", *Placement.model_fields)
+OF_THEIR_PODS = frozenset(map(yaml_key, _OF_PODS))
+#: More than these don't make a failover safer, and each has to agree with each.
+MAX_SENTINELS = 9
+
+
+def count(value: int) -> int:
+    """A number of Sentinels that can outvote a lost one and never be split into halves."""
+    if not LEAST_SENTINELS <= value <= MAX_SENTINELS or value % 2 == 0:
+        fail(f"must be odd, {LEAST_SENTINELS} to {MAX_SENTINELS}: a majority of the Sentinels decides")
+    return value
+
+
+def problems(args: Sentinel) -> Iterator[Problem]:
+    """Everything that is wrong with them together."""
+    if args.reference is not None:
+        for name in _OF_PODS:
+            if name in args.model_fields_set and getattr(args, name) is not None:
+                reason = f"belongs to the set's own Pods, which {args.reference.name} declares; write it there"
+                yield Problem((yaml_key(name),), getattr(args, name), reason)
+    # How many there are of a set that is declared elsewhere is known later.
+    if args.reference is None or "replicas" in args.reference.model_fields_set:
+        yield from quorum_problems(args)
+
+
+def quorum_problems(args: Sentinel) -> Iterator[Problem]:
+    """Whether so many can call the primary down as are to."""
+    if args.quorum is None:
+        return
+    if args.quorum > args.members:
+        yield Problem(("quorum",), args.quorum, f"there are {args.members} Sentinels")
+    elif args.quorum < majority(args.members) and not args.allow_small_quorum:
+        reason = (
+            f"a majority of {args.members} is {majority(args.members)}; set allowSmallQuorum: true to have fewer decide"
+        )
+        yield Problem(("quorum",), args.quorum, reason)
+
+
+def image_problems(args: SentinelArgs) -> Iterator[Problem]:
+    """Two words for one thing."""
+    if args.image is not None and args.version is not None:
+        yield Problem(("version",), args.version, "image says which version is run; remove one of the two")
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The arguments of a set of Sentinels, and of what it is to do for one dataset.
+
+_DEFAULTS = Parameters()
+
+
+def _set_name(value: str) -> str:
+    return fail(problem) if (problem := sentinel_name_problem(value)) else value
+
+
+class SentinelResources(Resources):
+    """What a Sentinel's container asks for and may use."""
+
+    runs: ClassVar[str] = "a Sentinel"
+    least_memory: ClassVar[str] = "16Mi"
+
+    limits: Amounts = Field(default=Amounts(), description="Resource limits of the container.")
+
+
+class SentinelSettings(Placement):
+    """A set of Sentinels: its Pods."""
+
+    replicas: Annotated[int, AfterValidator(count)] = Field(
+        default=3,
+        description=f"Number of Sentinels, an odd number from 3 to {MAX_SENTINELS}. A failover requires a majority.",
+    )
+    image: Image | None = Field(
+        default=None, description="Sentinel image, with a tag or digest. Defaults to the server image."
+    )
+    resources: SentinelResources = Field(
+        default=SentinelResources(requests=Amounts(cpu="20m", memory="32Mi"), limits=Amounts(memory="64Mi")),
+        description="CPU and memory of each Sentinel, and separately of its name resolution sidecar. A value "
+        "replaces the whole default.",
+    )
+    persistence: Persistence | None = Field(
+        default=None,
+        description="Volume on which each Sentinel stores its votes. Defaults to a small volume if the instance has "
+        "`persistence`. With `null`, a replaced Sentinel keeps its ID and relearns the remaining state from its "
+        "peers. Immutable.",
+    )
+
+
+class SentinelReference(Model):
+    """A set of Sentinels that is there already, in the same namespace."""
+
+    name: Annotated[str, AfterValidator(_set_name)] = Field(
+        description="Name of the instance or `ValkeySentinel` component that owns the Sentinels."
+    )
+    replicas: Annotated[int, AfterValidator(count)] = Field(
+        default=3, description="Number of Sentinels in the referenced set."
+    )
+
+
+class Sentinel(SentinelSettings):
+    """Who watches the primary, and elects another one: Sentinels of the instance's own, or of a set that is there."""
+
+    quorum: Annotated[int, between(1, MAX_SENTINELS, f"must be 1 to {MAX_SENTINELS}")] | None = Field(
+        default=None,
+        description="Number of Sentinels that must agree that the primary is down. Defaults to a majority. The "
+        "failover itself always requires the votes of a majority.",
+    )
+    allow_small_quorum: bool = Field(
+        default=False,
+        description="Allows a quorum below a majority. A minority of Sentinels that cannot reach the primary can "
+        "then trigger a failover.",
+    )
+    down_after_ms: Annotated[int, between(500, 600_000, "must be 500 to 600000 milliseconds")] = Field(
+        default=_DEFAULTS.down_after_ms,
+        description="Milliseconds for which a server must be unresponsive before a Sentinel marks it as down.",
+    )
+    failover_timeout_ms: Annotated[int, between(1000, 3_600_000, "must be 1000 to 3600000 milliseconds")] = Field(
+        default=_DEFAULTS.failover_timeout_ms,
+        description="Time limit in milliseconds for each phase of a failover. A failed attempt is retried after "
+        "twice this time.",
+    )
+    parallel_syncs: Annotated[int, between(1, 5, "must be 1 to 5")] = Field(
+        default=_DEFAULTS.parallel_syncs,
+        description="Number of replicas that are reconfigured to follow a new primary at a time.",
+    )
+    reference: SentinelReference | None = Field(
+        default=None,
+        description="Uses an existing set of Sentinels instead of creating one. The owner of the set configures its "
+        "Pods.",
+    )
+
+    @model_validator(mode="after")
+    def _consistent(self) -> Self:
+        refuse(problems(self))
+        return self
+
+    @property
+    def members(self) -> int:
+        """How many Sentinels there are, whoever makes them."""
+        return self.reference.replicas if self.reference else self.replicas
+
+    @property
+    def votes(self) -> int:
+        """How many of them have to call the primary down."""
+        return self.quorum if self.quorum is not None else majority(self.members)
+
+    def owner_of(self, instance: str) -> str:
+        """The name that the set belongs to which watches an instance."""
+        return self.reference.name if self.reference else instance
+
+
+class SentinelArgs(SentinelSettings, Placed):
+    """A set of Sentinels for several instances, and where it lives: the arguments of `ValkeySentinel`."""
+
+    version: Version | None = Field(
+        default=None,
+        description="Minor version or release, as an alternative to `image`. If both are omitted, defaults to "
+        f'`"{DEFAULT_LINE}"`.',
+    )
+    tls: Tls | None = Field(
+        default=None,
+        description="TLS settings. The Sentinels and all instances that they monitor must use the same CA.",
+    )
+
+    @model_validator(mode="after")
+    def _consistent(self) -> Self:
+        refuse(image_problems(self))
+        return self
+
+    @property
+    def server_image(self) -> str:
+        """The image that is run."""
+        return self.image or image_of(self.version or DEFAULT_LINE)

@@ -1,0 +1,42 @@
+"""The dry run of server settings, against a real valkey-server."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.dataplane.servers import LINES
+from tests.integration.operations.dry_run_server import real_server
+from tests.unit.kube.fake_api import FakeApi
+from tests.unit.operations.fake_dry_run_node import JOBS, TrialNode
+from tests.unit.operations.test_config_dry_run import GOOD, nobody, trial
+from valkeyctl.kube.client import Api
+from valkeyctl.operations.config_check import start_once
+
+pytestmark = pytest.mark.core
+
+
+@pytest.fixture(params=LINES)
+def node(request: pytest.FixtureRequest, fake: FakeApi, tmp_path: Path) -> TrialNode:
+    return TrialNode(fake, real_server(request.param, tmp_path))
+
+
+@pytest.mark.parametrize(
+    ("more", "words"),
+    [
+        ("", ""),
+        ('locale-collate "xx_NOWHERE"\n', "Failed to configure LOCALE for invalid locale name"),
+        ("io-threads 1000\n", "'io-threads 1000' argument must be between 1 and 256 inclusive"),
+        ("no-such-setting 1\n", "'no-such-setting 1' Bad directive or wrong number of arguments"),
+    ],
+    ids=["good", "locale", "range", "unknown"],
+)
+def test_a_real_server_says_what_is_wrong(api: Api, node: TrialNode, tmp_path: Path, more: str, words: str) -> None:
+    outcome = start_once(api, trial(GOOD + more), nobody)
+    assert outcome.untried == ""
+    assert outcome.refusal.startswith(words)
+    assert bool(outcome.refusal) is bool(words)
+    assert len(node.jobs) == 1
+    assert (tmp_path / "trial" / "valkey.conf").read_text() == GOOD + more
+    assert not any(path.startswith(JOBS) for path in node.fake.objects), "nothing is left"

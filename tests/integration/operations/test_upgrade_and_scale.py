@@ -1,0 +1,131 @@
+"""Another version and another number of shards in one `up`, on real servers: none of it is a way of no return."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+import pytest
+
+from tests.dataplane import scenes
+from tests.dataplane.writer import Writer
+from tests.integration.operations.test_rollout import GOOD, STATUS, Stage, prepared, stages
+from tests.unit.kube.fake_api import FakeApi
+from valkeyctl.dataplane.cluster.plan import Plan, plan
+from valkeyctl.dataplane.cluster.reconcile import converge
+from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.plan import Done
+from valkeyctl.dataplane.slots import planned_layout
+from valkeyctl.dataplane.view import View
+from valkeyctl.operations.progress import ConvergeFailed
+from valkeyctl.providers.preflight import PrepareProvider
+from valkeyctl.providers.slots import TopologyProvider
+
+NEW = "r2"
+
+
+@pytest.fixture
+def older(fake: FakeApi) -> Iterator[Stage]:
+    """Two shards of Valkey 8.1."""
+    yield from stages(fake, 2, 1, "8.1")
+
+
+def declare_newer(stage: Stage, shards: int) -> Spec:
+    """What Pulumi writes before the topology's turn: templates of 9.1, by which new shards start."""
+    fleet = stage.fleet
+    fleet.line = "9.1"
+    spec = Spec("sessions", shards, 1, planned_layout(shards, fleet.spec.layout), formed=True)
+    new = [member for member in spec.members if member not in fleet.servers]
+    if new:
+        fleet.start(*new)
+    for member in new:
+        stage.sets.publish(member, NEW)
+    fleet.spec = spec
+    stage.sets.declare(NEW)
+    return spec
+
+
+def lines(stage: Stage) -> set[str]:
+    """The lines that the declared members run."""
+    view = scenes.look(stage.fleet)
+    return {view.nodes[member].version[:4] for member in stage.fleet.spec.members}
+
+
+@pytest.mark.core
+def test_all_are_upgraded_before_a_new_shard_takes_slots(older: Stage) -> None:
+    declare_newer(older, 3)
+    with Writer(older.fleet) as writer:
+        outs = older.update(workload_revision=NEW, version="9.1.2")
+    assert outs["phase"] == "Ready"
+    assert lines(older) == {"9.1."}
+    assert writer.lost() == []
+    done = older.done()
+    last_replaced = max(i for i, line in enumerate(done) if "replace its Pod" in line)
+    first_moved = min(i for i, line in enumerate(done) if "move slots" in line)
+    assert last_replaced < first_moved, done
+
+
+def test_a_preview_lists_pods_before_slots_where_up_does(older: Stage, capsys: pytest.CaptureFixture[str]) -> None:
+    for version, first in (("9.1.2", "replace Pods"), ("8.1.8", "move ")):
+        capsys.readouterr()
+        TopologyProvider().diff("id", older.outs, older.inputs(shards=3.0, workload_revision=NEW, version=version))
+        told = [line for line in capsys.readouterr().err.splitlines() if line.startswith("to do: ")]
+        assert told[0].startswith(f"to do: {first}"), told
+        assert sum("move 5" in line for line in told) == 1, told
+        assert sum("replace Pods" in line for line in told) == 2, told
+
+
+def moved_first(stage: Stage) -> dict[str, str]:
+    """The state that an `up` of an earlier revision left when it was killed: the new shard has slots, and nobody else
+    is upgraded. Returns keys, some of which it has.
+    """
+    before = stage.fleet.spec.layout
+    spec = declare_newer(stage, 3)
+    keys = scenes.write(stage.fleet, Member(0, 0), spec.layout[2] & before[0])
+
+    def until_it_has_some(spec: Spec, view: View) -> Plan:
+        return Done() if view.nodes[Member(2, 0)].slots else plan(spec, view)
+
+    converge(
+        spec,
+        stage.fleet.directory,
+        stage.fleet.dialer,
+        deadline_s=scenes.DEADLINE_S,
+        progress=scenes.Told(),
+        may_go_on=lambda: None,
+        decide=until_it_has_some,
+    )
+    return keys
+
+
+@pytest.mark.parametrize("shards", [2, 3], ids=["reverted", "resumed"])
+def test_a_newer_shard_that_has_slots_keeps_nobody_from_being_upgraded(older: Stage, shards: int) -> None:
+    keys = moved_first(older)
+    older.fleet.spec = Spec("sessions", shards, 1, planned_layout(shards), formed=True)
+    outs = older.update(workload_revision=NEW, version="9.1.2")
+    assert outs["phase"] == "Ready"
+    assert len(outs["layout"]) == shards
+    assert lines(older) == {"9.1."}
+    assert scenes.read(older.fleet, list(keys)) == keys
+
+
+def test_all_of_it_can_be_taken_back_until_somebody_else_is_upgraded(older: Stage) -> None:
+    scenes.run(older.fleet, replace(declare_newer(older, 3), slots_stay=True))
+    older.fake.objects[STATUS]["data"]["serverVersion"] = "8.1.8, 9.1.2"
+    wanted = prepared(older, version="8.1.8", shards=2.0)
+    assert PrepareProvider().check({}, wanted).failures == []
+    refused = PrepareProvider().check({}, {**wanted, "shards": 3.0}).failures
+    assert 'Declare `version: "9.1"`' in refused[0].reason
+    older.fleet.spec = Spec("sessions", 2, 1, planned_layout(2), formed=True)
+    older.sets.declare(GOOD)
+    assert older.update(version="8.1.8")["phase"] == "Ready"
+    assert lines(older) == {"8.1."}
+
+
+def test_where_the_older_version_is_declared_the_way_out_is_named(older: Stage) -> None:
+    moved_first(older)
+    older.fleet.spec = Spec("sessions", 2, 1, planned_layout(2), formed=True)
+    older.sets.declare(GOOD)
+    with pytest.raises(ConvergeFailed) as raised:
+        older.update(version="8.1.8")
+    assert 'Run `pulumi up` with `version: "9.1"` and `shards: 2`' in str(raised.value)

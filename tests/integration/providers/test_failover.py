@@ -1,0 +1,291 @@
+"""The resource `Dataset` end to end, but for Kubernetes and Pulumi: where only `up` decides who is the primary."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+
+from tests.dataplane.datasets import NOBODY, Writer
+from tests.dataplane.servers import PORT, READY_S
+from tests.integration.providers.replication_stage import (
+    DECLARED,
+    FIRST,
+    PASSWORD,
+    SECOND,
+    STATUS,
+    THIRD,
+    Stage,
+    staged,
+)
+from tests.unit.kube.fake_api import FakeApi
+from tests.unit.kube.pod_builders import PODS, unschedulable
+from valkeyctl.dataplane.client import Credentials, DirectDialer
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.replication.model import PATIENCE_S
+from valkeyctl.kube.labels import INSTANCE_LABEL
+from valkeyctl.kube.replication import ReplicationObservation, look_at
+from valkeyctl.operations.progress import ConvergeFailed
+from valkeyctl.operations.replication import drift, update
+from valkeyctl.providers.failover import DatasetProvider
+
+
+@pytest.fixture
+def stage(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
+    with staged(fake, monkeypatch, 2) as made:
+        yield made
+
+
+@pytest.mark.core
+def test_it_forms_tells_and_is_then_without_change(stage: Stage, capsys: pytest.CaptureFixture[str]) -> None:
+    outs = stage.create()
+    assert outs["phase"] == "Ready"
+    assert outs["primary"] == "sessions-s0-0"
+    assert outs["server_version"].startswith("9.1")
+    assert outs["endpoints"]["uri"] == f"valkey://sessions-rw.valkey.svc:{PORT}"
+    assert outs["endpoints"]["replicas"] == f"valkey://sessions-ro.valkey.svc:{PORT}"
+    assert stage.roles() == {FIRST: "master", SECOND: "slave", THIRD: "slave"}
+    assert stage.behind("rw") == ("sessions-s0-0",)
+    assert stage.behind("ro") == ("sessions-s0-1", "sessions-s0-2")
+    status = stage.fake.objects[STATUS]
+    assert status["metadata"]["labels"]["app.kubernetes.io/component"] == "replica"
+    assert json.loads(status["data"]["primaries"]) == {"s0": "sessions-s0-0"}
+    assert (status["data"]["phase"], status["data"]["finished"]) == ("Ready", "true")
+    told = json.loads(stage.fake.objects[DECLARED]["data"]["declared.json"])
+    assert (told["architecture"], told["replicas"], told["formed"]) == ("replica", 2, True)
+    assert stage.changes() is False
+    assert DatasetProvider().read("valkey/sessions", outs).outs == outs
+    assert PASSWORD not in capsys.readouterr().err
+    assert PASSWORD not in json.dumps(stage.fake.objects[STATUS])
+
+
+def test_who_is_not_heard_at_the_very_end_is_asked_again(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a busy machine `up` returned well, with `phase: Initializing` and no primary."""
+    looks = iter((True,))
+
+    def deaf_at_first(spec: Any, directory: Any, dialer: Any, **named: Any) -> ReplicationObservation:
+        return look_at(spec, directory, DirectDialer(Credentials()) if next(looks, False) else dialer, **named)
+
+    monkeypatch.setattr(update, "look_at", deaf_at_first)
+    outs = stage.create()
+    assert (outs["phase"], outs["primary"]) == ("Ready", "sessions-s0-0")
+
+
+def test_a_machine_that_is_busy_for_a_moment_is_no_drift(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+    stage.create()
+    looks = iter((True, False, True, False))
+
+    def deaf_at_first(spec: Any, directory: Any, dialer: Any, **named: Any) -> ReplicationObservation:
+        return look_at(spec, directory, DirectDialer(Credentials()) if next(looks) else dialer, **named)
+
+    monkeypatch.setattr(drift, "look_at", deaf_at_first)
+    assert DatasetProvider().read("valkey/sessions", stage.outs).outs == stage.outs
+    assert stage.changes() is False
+
+
+@pytest.mark.core
+def test_every_pod_is_replaced_in_order_and_no_write_is_lost(stage: Stage, capsys: pytest.CaptureFixture[str]) -> None:
+    stage.create()
+    assert stage.told(capsys, workload_revision="r2") == [
+        "to do: replace Pods: s0-2, then s0-1, then the role moves from s0-0 to s0-1, then s0-0"
+    ]
+    stage.sets.declare("r2")
+    with Writer(stage.dataset) as writer:
+        writer.await_more()
+        outs = stage.update(workload_revision="r2")
+        writer.await_more()
+    assert outs["phase"] == "Ready"
+    assert set(stage.sets.revisions().values()) == {"r2"}
+    assert [line for line in stage.done() if "replace its Pod" in line or "role over" in line] == [
+        "s0-2: replace its Pod",
+        "s0-1: replace its Pod",
+        "s0-0: hand the primary's role over to s0-1",
+        "s0-0: replace its Pod",
+    ]
+    assert outs["primary"] == "sessions-s0-1"
+    assert stage.behind("rw") == ("sessions-s0-1",)
+    assert writer.lost(SECOND) == []
+    assert stage.changes(workload_revision="r2") is False
+
+
+def test_another_plan_is_made_where_a_replica_is_lost_while_a_budget_refuses(stage: Stage) -> None:
+    """That one was to be kept until the next was in sync again."""
+    stage.create()
+    refused: list[str] = []
+
+    def budget(path: str) -> str:
+        if refused:
+            return ""
+        refused.append(path)
+        stage.dataset.ask(SECOND, "REPLICAOF", NOBODY, 1)
+        return "The disruption budget sessions needs 2 healthy pods and has 2 currently"
+
+    stage.fake.budget = budget
+    stage.sets.declare("r2")
+    assert stage.update(workload_revision="r2")["phase"] == "Ready"
+    assert refused[0].endswith("sessions-s0-2")
+    replaced = [line for line in stage.done() if "replace its Pod" in line]
+    assert replaced == [f"{member}: replace its Pod" for member in (SECOND, THIRD, FIRST)]
+
+
+def test_a_preview_after_a_roll_that_failed_or_was_killed_names_the_pods_that_are_left(
+    stage: Stage, capsys: pytest.CaptureFixture[str]
+) -> None:
+    stage.create()
+    stage.sets.declare("r2")
+    stage.sets.publish(THIRD, "r2")
+    # Taken back, only the one that it reached is replaced; gone on with, the others are.
+    assert stage.told(capsys) == ["to do: replace Pods: s0-2"]
+    assert stage.told(capsys, workload_revision="r2") == [
+        "to do: replace Pods: s0-1, then the role moves from s0-0 to s0-1, then s0-0"
+    ]
+
+
+def test_the_role_goes_to_where_it_is_declared(stage: Stage, capsys: pytest.CaptureFixture[str]) -> None:
+    stage.create()
+    assert stage.told(capsys, primary_ordinal=2.0) == ["to do: primary: s0-0 → s0-2"]
+    assert stage.update(primary_ordinal=2.0)["primary"] == "sessions-s0-2"
+    assert stage.behind("rw") == ("sessions-s0-2",)
+    assert stage.behind("ro") == ("sessions-s0-0", "sessions-s0-1")
+    assert stage.changes(primary_ordinal=2.0) is False
+
+
+@pytest.mark.core
+def test_a_token_moves_the_role_once(stage: Stage, capsys: pytest.CaptureFixture[str]) -> None:
+    stage.create(handover={"to": "any", "token": "before"})
+    assert stage.outs["primary"] == "sessions-s0-0"  # With the first `up` there was nothing to hand over.
+    stage.create(handover={"to": "any", "token": "before"})
+    assert stage.outs["primary"] == "sessions-s0-0"
+    assert stage.told(capsys, handover={"to": "any", "token": "today"}) == ["to do: primary: s0-0 → s0-1"]
+    assert stage.update(handover={"to": "any", "token": "today"})["primary"] == "sessions-s0-1"
+    assert stage.update(handover={"to": "any", "token": "today"})["primary"] == "sessions-s0-1"
+    assert stage.update(handover={"to": "2", "token": "tomorrow"})["primary"] == "sessions-s0-2"
+
+
+def test_a_roll_moves_the_role_for_a_token_too(stage: Stage) -> None:
+    """It went back to the one that it was to leave."""
+    stage.create()
+    stage.sets.declare("r2")
+    outs = stage.update(workload_revision="r2", handover={"to": "any", "token": "today"})
+    assert outs["primary"] == "sessions-s0-1"
+    assert [line for line in stage.done() if "role over" in line] == ["s0-0: hand the primary's role over to s0-1"]
+
+
+def test_a_roll_gives_the_role_at_once_to_whom_a_token_names(stage: Stage, capsys: pytest.CaptureFixture[str]) -> None:
+    stage.create()
+    asked = {"workload_revision": "r2", "handover": {"to": "2", "token": "today"}}
+    assert "the role moves from s0-0 to s0-2, then s0-0" in stage.told(capsys, **asked)[0]
+    stage.sets.declare("r2")
+    assert stage.update(**asked)["primary"] == "sessions-s0-2"
+    assert [line for line in stage.done() if "role over" in line] == ["s0-0: hand the primary's role over to s0-2"]
+
+
+@pytest.mark.core
+def test_who_has_most_is_promoted_where_the_primary_is_gone(stage: Stage) -> None:
+    stage.create()
+    stage.dataset.write(FIRST, "before")
+    stage.dataset.kill(FIRST)
+    assert stage.changes() is True
+    stage.sets.publish(SECOND, "r1")
+    stage.dataset.start(FIRST)
+    outs = stage.update()
+    assert outs["phase"] == "Ready"
+    assert outs["primary"] in ("sessions-s0-1", "sessions-s0-2")
+    now = Member(0, int(outs["primary"][-1]))
+    assert stage.dataset.ask(now, "DBSIZE") == 20
+
+
+def lose_label(stage: Stage, member: Member) -> None:
+    """Its StatefulSet hasn't let go of it yet."""
+    del stage.fake.objects[f"{PODS}/sessions-{member}"]["metadata"]["labels"][INSTANCE_LABEL]
+
+
+def test_a_primary_whose_pod_lost_a_label_gets_it_back_and_stays_the_primary(stage: Stage) -> None:
+    stage.create()
+    lose_label(stage, FIRST)
+    assert stage.changes() is True
+    assert stage.update()["primary"] == "sessions-s0-0"
+    again = "sessions-s0-0: has app.kubernetes.io/instance=sessions again, by which its StatefulSet selects it"
+    assert again in stage.done()
+
+
+def test_who_may_not_put_a_label_back_is_told_at_once_how(stage: Stage) -> None:
+    stage.create()
+    lose_label(stage, SECOND)
+    stage.fake.fault = lambda method, path: 403 if method == "PATCH" and "/pods/" in path else None
+    command = "kubectl -n valkey label --overwrite pod sessions-s0-1 app.kubernetes.io/instance=sessions"
+    began = time.monotonic()
+    with pytest.raises(ConvergeFailed, match=command):
+        stage.update()
+    assert time.monotonic() - began < 20, "long before its time was up"
+
+
+def test_writers_are_led_to_who_is_promoted_though_the_former_primary_stays_away(stage: Stage) -> None:
+    stage.create()
+    stage.dataset.kill(FIRST)
+    with pytest.raises(ConvergeFailed, match="s0-0"):
+        stage.update(timeout_s=PATIENCE_S + 3)
+    (now,) = stage.behind("rw")
+    assert now in ("sessions-s0-1", "sessions-s0-2")
+    assert stage.dataset.told(Member(0, int(now[-1])))["role"] == "master"
+
+
+def test_a_former_primary_that_comes_back_during_an_up_follows_who_was_promoted(stage: Stage) -> None:
+    """Its node was cut off: it never ended, and takes itself for the primary still."""
+    stage.create()
+    stage.dataset.servers[FIRST].freeze()
+    with ThreadPoolExecutor(1) as pool:
+        up = pool.submit(stage.update)
+        deadline = time.monotonic() + READY_S
+        while stage.behind("rw") == ("sessions-s0-0",):
+            assert time.monotonic() < deadline
+            time.sleep(0.1)
+        (now,) = stage.behind("rw")
+        known = json.loads(stage.fake.objects[STATUS]["data"]["primaries"])
+        assert known == {"s0": now}, "another `up` has to know, should this one be killed"
+        promoted = Member(0, int(now[-1]))
+        with stage.dataset.client(promoted) as client:
+            client.set("acknowledged", "kept")
+        stage.dataset.servers[FIRST].thaw()
+        assert up.result()["primary"] == now
+    assert stage.roles()[FIRST] == "slave"
+    assert stage.dataset.holds(promoted, {"acknowledged": "kept"})
+
+
+def _come_back_empty(stage: Stage) -> None:
+    members = stage.dataset.spec.members
+    stage.dataset.kill(*members)
+    stage.dataset.start()
+    for member in members:
+        stage.sets.publish(member, "r1")
+
+
+def test_disks_that_come_back_empty_have_lost_nothing_where_nothing_was_written(stage: Stage) -> None:
+    stage.create(persistent=True)
+    assert stage.fake.objects[STATUS]["data"]["empty"] == "true"
+    _come_back_empty(stage)
+    assert stage.update(persistent=True)["phase"] == "Ready"
+
+
+def test_disks_that_come_back_empty_are_a_persons_to_judge_where_there_were_keys(stage: Stage) -> None:
+    stage.create(persistent=True)
+    stage.dataset.write(FIRST, "before")
+    stage.update(persistent=True)
+    assert "empty" not in stage.fake.objects[STATUS]["data"]
+    _come_back_empty(stage)
+    with pytest.raises(ConvergeFailed, match="all its data is gone"):
+        stage.update(persistent=True, timeout_s=PATIENCE_S + 3)
+
+
+def test_what_stays_wrong_is_told(stage: Stage) -> None:
+    stage.create()
+    stage.fake.put("/api/v1/namespaces/valkey/pods/sessions-s0-2", unschedulable(0, 2, "no node has room"))
+    with pytest.raises(ConvergeFailed, match="no node has room") as raised:
+        stage.update(timeout_s=2.0)
+    assert "Degraded" in str(raised.value)
+    assert stage.fake.objects[STATUS]["data"]["phase"] == "Degraded"
+    assert DatasetProvider().read("valkey/sessions", stage.outs).outs["phase"] == "Degraded"

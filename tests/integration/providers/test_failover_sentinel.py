@@ -1,0 +1,447 @@
+"""The resource `Dataset` with real Sentinels, which decide who is the primary."""
+
+from __future__ import annotations
+
+import base64
+import json
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.dataplane.datasets import Writer
+from tests.dataplane.sentinels import HURRY, OPERATOR, SENTINEL_PORT, SentinelServer, fixed_id
+from tests.dataplane.servers import PORT, READY_S, new_address
+from tests.integration.operations.replication.test_scale_in import declared as prepared
+from tests.integration.providers.replication_stage import FIRST, SECOND, STATUS, THIRD, Stage, staged
+from tests.unit.kube.fake_api import FakeApi
+from tests.unit.kube.pod_builders import PODS, SETS
+from valkeyctl.dataplane.errors import DeadlineExceeded
+from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.labels import REVISION_ANNOTATION
+from valkeyctl.operations.progress import ConvergeFailed
+from valkeyctl.operations.sentinel_rollout import set_of
+from valkeyctl.providers.failover import DatasetProvider
+from valkeyctl.providers.preflight import PrepareProvider
+from valkeyctl.providers.sentinels import SentinelsProvider
+
+NAME = "valkey.sessions"
+TO_REPLICA: dict[str, Any] = {"architecture": "replica", "sentinel": None}
+LABELS = {"app.kubernetes.io/name": "valkey-sentinel", "app.kubernetes.io/instance": "sessions"}
+CREDENTIALS = {"user": OPERATOR.user, "secretName": "sessions-sentinel", "key": "operator"}
+
+
+@dataclass
+class Sentinels:
+    """Sentinel processes, and the Pods that stand for them."""
+
+    fake: FakeApi
+    root: Path
+    line: str
+    servers: dict[int, SentinelServer] = field(default_factory=dict[int, SentinelServer])
+
+    def declare(self, replicas: int) -> None:
+        """Writes the StatefulSet, and has as many run."""
+        made = {
+            "metadata": {"name": "sessions-sentinel", "labels": LABELS},
+            "spec": {
+                "replicas": replicas,
+                "selector": {"matchLabels": LABELS},
+                "template": {"metadata": {"annotations": {REVISION_ANNOTATION: "r1"}}},
+            },
+            "status": {"updateRevision": "r1"},
+        }
+        self.fake.put(f"{SETS}/sessions-sentinel", made)
+        for ordinal in range(replicas):
+            if ordinal not in self.servers:
+                self._start(ordinal)
+        for ordinal in [known for known in self.servers if known >= replicas]:
+            self.fake.remove(f"{PODS}/sessions-sentinel-{ordinal}")
+            self.servers.pop(ordinal).kill()
+
+    def _start(self, ordinal: int) -> None:
+        directory = Path(tempfile.mkdtemp(dir=self.root))
+        server = SentinelServer(self.line, "", new_address(), directory, {}, sentinel_id=fixed_id(ordinal))
+        server.start()
+        server.await_answer()
+        with server.client() as client:
+            client.execute_command(*HURRY)
+        self.servers[ordinal] = server
+        name = f"sessions-sentinel-{ordinal}"
+        owner = {"kind": "StatefulSet", "name": "sessions-sentinel", "controller": True}
+        made = {
+            "metadata": {
+                "name": name,
+                "generateName": "sessions-sentinel-",
+                "labels": {**LABELS, "controller-revision-hash": "r1"},
+                "annotations": {REVISION_ANNOTATION: "r1"},
+                "ownerReferences": [owner],
+            },
+            "spec": {"nodeName": "node1"},
+            "status": {
+                "phase": "Running",
+                "podIP": server.address,
+                "conditions": [{"type": "Ready", "status": "True"}],
+                "containerStatuses": [{"name": "sentinel", "state": {"running": {}}, "restartCount": 0}],
+            },
+        }
+        self.fake.put(f"{PODS}/{name}", made)
+
+    def named(self) -> set[str]:
+        """Whom they name as the primary, by address; "" for one that doesn't monitor it."""
+        return {str(self._ask(ordinal, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME)) for ordinal in self.servers}
+
+    def tell(self, ordinal: int, *command: str | int) -> object:
+        """One command to one of them."""
+        with self.servers[ordinal].client() as client:
+            return client.execute_command(*command)
+
+    def _ask(self, ordinal: int, *command: str) -> object:
+        found = self.tell(ordinal, *command)
+        return found[0] if isinstance(found, list) and found else ""
+
+    def close(self) -> None:
+        for server in self.servers.values():
+            server.kill()
+
+
+def sentinel(replicas: int = 3) -> dict[str, Any]:
+    """As the components declare them. Numbers come as floats."""
+    return {
+        "name": NAME,
+        "set": "sessions-sentinel",
+        "hosts": [f"sessions-sentinel-{n}.sessions-sentinel.valkey.svc:{SENTINEL_PORT}" for n in range(replicas)],
+        "replicas": float(replicas),
+        "quorum": float(replicas // 2 + 1),
+        "down_after_ms": 2000.0,
+        "failover_timeout_ms": 5000.0,
+        "parallel_syncs": 2.0,
+        "port": float(SENTINEL_PORT),
+        "ids": {str(ordinal): fixed_id(ordinal) for ordinal in range(replicas)},
+        "credentials": CREDENTIALS,
+        "monitor_as": None,
+        "any_quorum": False,
+        "own": True,
+    }
+
+
+def keep_passwords(fake: FakeApi, operator: str) -> None:
+    """What the Sentinels' Secret holds from now on."""
+    told = {"operator": operator, "password": "for clients"}
+    data = {key: base64.b64encode(password.encode()).decode() for key, password in told.items()}
+    fake.put("/api/v1/namespaces/valkey/secrets/sessions-sentinel", {"data": data})
+
+
+@contextmanager
+def watched(fake: FakeApi, stage: Stage, root: Path, line: str = "9.1") -> Iterator[Sentinels]:
+    keep_passwords(fake, str(OPERATOR.password))
+    sentinels = Sentinels(fake, root, line)
+    try:
+        sentinels.declare(3)
+        stage.more |= {"architecture": "failover", "sentinel": sentinel()}
+        yield sentinels
+    finally:
+        sentinels.close()
+
+
+@pytest.fixture
+def stage(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
+    with staged(fake, monkeypatch, 2) as made:
+        yield made
+
+
+@pytest.fixture
+def sentinels(fake: FakeApi, stage: Stage, tmp_path: Path) -> Iterator[Sentinels]:
+    with watched(fake, stage, tmp_path) as made:
+        yield made
+
+
+def host(stage: Stage, member: Member) -> str:
+    return stage.dataset.servers[member].host
+
+
+def test_servers_are_formed_and_all_sentinels_monitor_them(stage: Stage, sentinels: Sentinels) -> None:
+    outs = stage.create()
+    assert outs["phase"] == "Ready"
+    assert outs["primary"] == "sessions-s0-0"
+    assert sentinels.named() == {host(stage, FIRST)}
+    assert outs["endpoints"]["primaryName"] == NAME
+    assert outs["endpoints"]["sentinels"][0].startswith("sessions-sentinel-0.")
+    assert {one["type"]: one["status"] for one in outs["conditions"]} == {
+        **dict.fromkeys(("Ready", "MembersPresent", "OnePrimary", "ReplicasInSync", "EndpointsRight"), "True"),
+        **dict.fromkeys(("SentinelsPresent", "SentinelsAgree", "Quorum", "PodsScheduled", "PodsStarted"), "True"),
+        "PodsOutdated": "False",
+    }
+    assert stage.changes() is False
+    assert str(OPERATOR.password) not in json.dumps(stage.fake.objects[STATUS])
+
+
+@pytest.mark.core
+def test_a_roll_hands_over_with_the_sentinels_and_loses_no_write(stage: Stage, sentinels: Sentinels) -> None:
+    stage.create()
+    stage.sets.declare("r2")
+    with Writer(stage.dataset) as writer:
+        writer.await_more()
+        outs = stage.update(workload_revision="r2")
+        writer.await_more()
+    assert outs["phase"] == "Ready"
+    assert {stage.sets.revisions()[f"sessions-s0-{ordinal}"] for ordinal in range(3)} == {"r2"}
+    assert [line for line in stage.done() if "replace its Pod" in line] == [
+        f"s0-{ordinal}: replace its Pod" for ordinal in (2, 1, 0)
+    ]
+    assert outs["primary"] == "sessions-s0-1"
+    assert sentinels.named() == {host(stage, SECOND)}
+    assert stage.behind("rw") == ("sessions-s0-1",)
+    assert writer.lost(SECOND) == []
+    assert stage.changes(workload_revision="r2") is False
+
+
+def test_the_role_goes_to_where_it_is_declared(stage: Stage, sentinels: Sentinels) -> None:
+    stage.create()
+    assert stage.update(primary_ordinal=2.0)["primary"] == "sessions-s0-2"
+    assert sentinels.named() == {host(stage, THIRD)}
+    assert stage.behind("rw") == ("sessions-s0-2",)
+    assert stage.changes(primary_ordinal=2.0) is False
+
+
+def test_a_failover_of_theirs_is_followed(stage: Stage, sentinels: Sentinels) -> None:
+    stage.create()
+    stage.dataset.write(FIRST, "before")
+    stage.dataset.kill(FIRST)
+    deadline = time.monotonic() + READY_S
+    while sentinels.named() & {host(stage, FIRST), ""}:
+        assert time.monotonic() < deadline
+        time.sleep(0.1)
+    stage.dataset.start(FIRST)
+    outs = stage.update()
+    assert outs["phase"] == "Ready"
+    assert outs["primary"] in ("sessions-s0-1", "sessions-s0-2")
+    now = Member(0, int(outs["primary"][-1]))
+    assert stage.behind("rw") == (outs["primary"],)
+    assert stage.dataset.ask(now, "DBSIZE") == 20
+
+
+def test_what_the_sentinels_can_not_decide_any_more_is_decided(stage: Stage, sentinels: Sentinels) -> None:
+    """Two don't know the name, the third would wait for long, no server is the primary, and none could be chosen."""
+    stage.create()
+    stage.dataset.write(FIRST, "kept")
+    for member in (SECOND, THIRD):
+        stage.dataset.ask(member, "CONFIG", "SET", "replica-priority", 0)
+    for ordinal in (0, 1):
+        sentinels.tell(ordinal, "SENTINEL", "REMOVE", NAME)
+    sentinels.tell(2, "SENTINEL", "SET", NAME, "quorum", 1, "down-after-milliseconds", 600_000)
+    stage.dataset.ask(FIRST, "REPLICAOF", "127.0.0.9", 7)
+    outs = stage.update()
+    assert outs["phase"] == "Ready"
+    now = Member(0, int(outs["primary"][-1]))
+    assert sentinels.named() == {host(stage, now)}
+    assert stage.dataset.ask(now, "DBSIZE") == 20
+    assert stage.changes() is False
+
+
+def test_sentinels_come_and_go_and_are_forgotten(stage: Stage, sentinels: Sentinels) -> None:
+    stage.create()
+    sentinels.declare(5)
+    outs = stage.update(sentinel=sentinel(5))
+    assert outs["phase"] == "Ready"
+    assert len(sentinels.servers) == 5
+    assert sentinels.named() == {host(stage, FIRST)}
+    sentinels.declare(3)
+    outs = stage.update(sentinel=sentinel(3))
+    assert outs["phase"] == "Ready"
+    assert stage.changes(sentinel=sentinel(3)) is False
+
+
+@pytest.mark.core
+def test_it_moves_to_replica_and_back_in_place(stage: Stage, sentinels: Sentinels) -> None:
+    stage.create()
+    stage.dataset.write(FIRST, "kept")
+    found = DatasetProvider().diff("id", stage.outs, stage.inputs(**TO_REPLICA))
+    assert (found.changes, found.replaces) == (True, [])
+    outs = stage.update(**TO_REPLICA)
+    assert outs["phase"] == "Ready"
+    assert sentinels.named() == {""}, "they forgot it"
+    outs = stage.update()
+    assert outs["phase"] == "Ready"
+    assert sentinels.named() == {host(stage, FIRST)}
+    assert stage.dataset.ask(FIRST, "DBSIZE") == 20
+
+
+def test_sentinels_that_stay_and_can_not_be_told_end_an_up_as_any_failure_does(
+    stage: Stage, sentinels: Sentinels
+) -> None:
+    """They belong to others too, and would fail the dataset over still."""
+    referred = {**sentinel(), "own": False}
+    stage.create(sentinel=referred)
+    sentinels.servers[0].kill()
+    with pytest.raises(ConvergeFailed, match="couldn't be told to monitor") as raised:
+        stage.update(**TO_REPLICA)
+    assert "See that all Sentinels answer" in str(raised.value)
+    status = json.loads(json.dumps(stage.fake.objects[STATUS]["data"]))
+    assert "couldn't be told to monitor" in status["failure"]
+
+
+def test_what_sentinels_know_of_an_earlier_time_counts_no_more(stage: Stage, sentinels: Sentinels) -> None:
+    """They weren't there when the dataset left them, and name the primary of that time."""
+    stage.create()
+    away = {path: stage.fake.objects[path] for path in list(stage.fake.objects) if "/pods/sessions-sentinel-" in path}
+    for path in away:
+        stage.fake.remove(path)
+    assert stage.update(**TO_REPLICA, primary_ordinal=1.0)["primary"] == "sessions-s0-1"
+    for path, pod in away.items():
+        stage.fake.put(path, pod)
+    outs = stage.update()
+    assert (outs["phase"], outs["primary"]) == ("Ready", "sessions-s0-1")
+    assert [line for line in stage.done() if "no more" in line] == [
+        f"sentinel-{n}: monitor {NAME} no more" for n in range(3)
+    ]
+    assert sentinels.named() == {host(stage, SECOND)}
+
+
+def test_sentinels_that_were_deleted_with_their_secret_need_not_be_told(stage: Stage, sentinels: Sentinels) -> None:
+    stage.create()
+    for path in [path for path in stage.fake.objects if "/sessions-sentinel" in path]:
+        stage.fake.remove(path)
+    assert stage.update(**TO_REPLICA)["phase"] == "Ready"
+
+
+def test_who_watched_it_is_known_as_long_as_it_is_paused(stage: Stage, sentinels: Sentinels) -> None:
+    """They are told when its Pods come back."""
+    stage.create(persistent=True)
+    stage.sets.scale(0)
+    stage.update(**TO_REPLICA, persistent=True, paused=True)
+    stage.sets.scale(3)
+    assert stage.update(**TO_REPLICA, persistent=True)["phase"] == "Ready"
+    assert sentinels.named() == {""}
+
+
+def test_sentinels_that_stay_forget_it_as_long_as_it_is_paused(stage: Stage, sentinels: Sentinels) -> None:
+    """Another instance that they watch may get its addresses, and they would fail that one over."""
+    shared: dict[str, Any] = {"sentinel": {**sentinel(), "own": False}, "persistent": True}
+    stage.create(**shared, primary_ordinal=1.0)
+    stage.sets.scale(0)
+    stage.update(**shared, paused=True)
+    assert sentinels.named() == {""}
+    stage.sets.scale(3)
+    outs = stage.update(**shared)
+    assert (outs["phase"], outs["primary"]) == ("Ready", "sessions-s0-1")
+    assert sentinels.named() == {host(stage, SECOND)}
+
+
+def test_a_single_member_is_watched_and_gets_replicas(stage: Stage, sentinels: Sentinels) -> None:
+    stage.sets.scale(1)
+    assert stage.create(replicas=0.0)["phase"] == "Ready"
+    assert sentinels.named() == {host(stage, FIRST)}
+    assert stage.behind("ro") == ("sessions-s0-0",)
+    assert stage.changes(replicas=0.0) is False
+    stage.sets.scale(3)
+    assert stage.update(replicas=2.0)["phase"] == "Ready"
+    assert stage.behind("ro") == ("sessions-s0-1", "sessions-s0-2")
+
+
+def set_declared(stage: Stage) -> dict[str, Any]:
+    return {
+        **{key: stage.inputs()[key] for key in ("kubeconfig", "transport", "owner", "namespace")},
+        "set_name": "sessions-sentinel",
+        "replicas": 3.0,
+        "port": float(SENTINEL_PORT),
+        "credentials": CREDENTIALS,
+        "timeout_s": 20.0,
+        "workload_revision": "r1",
+    }
+
+
+def test_no_sentinel_is_evicted_where_another_is_lost_while_a_budget_refuses(
+    stage: Stage, sentinels: Sentinels
+) -> None:
+    stage.create()
+    stage.fake.objects[f"{SETS}/sessions-sentinel"]["status"]["updateRevision"] = "r2"
+    refused: list[str] = []
+
+    def budget(path: str) -> str:
+        if refused:
+            return ""
+        refused.append(path)
+        sentinels.servers[0].kill()
+        return "The disruption budget sessions-sentinel needs 2 healthy pods and has 2 currently"
+
+    stage.fake.budget = budget
+    with pytest.raises(DeadlineExceeded, match="sentinel-0 must answer"):
+        SentinelsProvider().create({**set_declared(stage), "workload_revision": "r2", "timeout_s": 3.0})
+    assert refused == [f"{PODS}/sessions-sentinel-2"]
+    assert refused[0] in stage.fake.objects
+
+
+def test_the_set_waits_for_all_to_answer_and_is_started_anew_with_a_changed_password(
+    stage: Stage, sentinels: Sentinels, capsys: pytest.CaptureFixture[str]
+) -> None:
+    stage.create()
+    declared = set_declared(stage)
+    made = SentinelsProvider().create(declared)
+    assert SentinelsProvider().diff("id", made.outs or {}, declared).changes is False
+
+    newer = {**declared, "workload_revision": "r2"}
+    assert SentinelsProvider().diff("id", made.outs or {}, newer).changes is True
+    assert "replace Sentinels: sentinel-2, then sentinel-1, then sentinel-0\n" in capsys.readouterr().err
+    # An `up` was killed when it had written the new template and replaced one. It is run again, or taken back.
+    workload = stage.fake.objects[f"{SETS}/sessions-sentinel"]
+    replaced = stage.fake.objects[f"{PODS}/sessions-sentinel-2"]["metadata"]
+    for revision in ("r2", "r1"):
+        workload["spec"]["template"]["metadata"]["annotations"][REVISION_ANNOTATION] = revision
+        workload["status"]["updateRevision"] = revision
+        replaced["annotations"][REVISION_ANNOTATION] = replaced["labels"]["controller-revision-hash"] = "r2"
+        if revision == "r2":
+            for asked, left in ((newer, "sentinel-1, then sentinel-0"), (declared, "sentinel-2")):
+                assert SentinelsProvider().diff("id", made.outs or {}, asked).changes is True
+                assert f"replace Sentinels: {left}\n" in capsys.readouterr().err
+    replaced["annotations"][REVISION_ANNOTATION] = replaced["labels"]["controller-revision-hash"] = "r1"
+
+    del stage.fake.objects[f"{PODS}/sessions-sentinel-1"]["metadata"]["labels"]["app.kubernetes.io/instance"]
+    assert SentinelsProvider().diff("id", made.outs or {}, declared).changes is True
+    assert "sessions-sentinel-1: put back app.kubernetes.io/instance=sessions" in capsys.readouterr().err
+    SentinelsProvider().update("id", made.outs or {}, declared)
+    assert SentinelsProvider().diff("id", made.outs or {}, declared).changes is False
+    keep_passwords(stage.fake, "changed by hand")
+    assert SentinelsProvider().diff("id", made.outs or {}, declared).changes is True
+    line = (
+        "start Sentinels anew, whose password has changed in their Secret: sentinel-2, then sentinel-1, then sentinel-0"
+    )
+    assert line in capsys.readouterr().err
+    # None of them is before the servers let in who has the new one.
+    watched_by = {"volumes": [{"name": "sentinel", "secret": {"secretName": "sessions-sentinel"}}]}
+    ports = {"containers": [{"name": "server", "ports": [{"name": "valkey", "containerPort": PORT}]}]}
+    for member in (FIRST, SECOND, THIRD):
+        stage.fake.objects[f"{PODS}/sessions-{member}"]["spec"] |= {**watched_by, **ports}
+    stage.dataset.ask(FIRST, "ACL", "SETUSER", "_sentinel", "on", ">changed by hand", "+ping")
+    with set_of(declared).doors() as doors:
+        assert doors.shut_servers() == ["sessions-s0-1", "sessions-s0-2"]
+
+
+def test_sentinels_alone_keep_an_instance_from_another_language(stage: Stage, sentinels: Sentinels) -> None:
+    """The first `up` came as far as these, and then the config got `tls`: no `up` could speak with them any more."""
+    for member in (FIRST, SECOND, THIRD):
+        stage.fake.objects[f"{PODS}/sessions-{member}"]["status"]["phase"] = "Pending"
+    assert len(sentinels.servers) == 3
+    tls = {"secretName": "certificates", "members": [], "services": []}
+    inputs = prepared(stage, architecture="failover", sentinels=sentinel(), tls=tls)
+    (failure,) = PrepareProvider().check({}, inputs).failures
+    assert "tls: its Sentinels speak no TLS, and it is declared" in failure.reason
+    assert PrepareProvider().check({}, {**inputs, "tls": None}).failures == []
+
+
+def test_sentinels_that_an_interrupted_up_brought_in_forget_it_before_anything_moves(
+    stage: Stage, sentinels: Sentinels
+) -> None:
+    """Pulumi's state knows nothing of them; they would make another one the primary as soon as the role leaves them."""
+    stage.create(**TO_REPLICA)
+    known = stage.outs
+    stage.update()
+    assert sentinels.named() == {host(stage, FIRST)}
+    stage.outs = known
+    stage.update(**TO_REPLICA)
+    assert sentinels.named() == {""}

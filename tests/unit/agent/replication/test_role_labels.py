@@ -1,0 +1,71 @@
+"""Which Pods bear which role label, and in what order it is written."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Iterator
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from tests.unit.kube.fake_api import FakeApi
+from valkeyctl.agent.env import Log
+from valkeyctl.agent.replication.routing import CALM_S, LABEL_CHECK_S, RoleLabels
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.view import Role
+from valkeyctl.kube.client import connect
+from valkeyctl.kube.labels import ROLE_LABEL
+
+PODS = "/api/v1/namespaces/valkey/pods/sessions-s0-"
+
+
+@pytest.fixture
+def fake() -> Iterator[FakeApi]:
+    """The first Pod was the primary until now."""
+    server = FakeApi()
+    for ordinal, role in enumerate(("primary", "replica", None)):
+        server.put(f"{PODS}{ordinal}", {"metadata": {"labels": {} if role is None else {ROLE_LABEL: role}}})
+    yield server
+    server.close()
+
+
+def labels(fake: FakeApi, ordinal: int) -> RoleLabels:
+    """Those that the agent of this member writes; a fourth member is declared, and has no Pod yet."""
+    place = SimpleNamespace(namespace="valkey", instance="sessions", pod=f"sessions-s0-{ordinal}")
+    known = SimpleNamespace(others=[Member(0, other) for other in range(4) if other != ordinal])
+    api = connect(fake.kubeconfig, None)
+    return RoleLabels(cast(Any, place), cast(Any, known), lambda: api, Log(to=io.StringIO()))
+
+
+def told(fake: FakeApi) -> list[str | None]:
+    return [fake.objects[f"{PODS}{ordinal}"]["metadata"]["labels"].get(ROLE_LABEL) for ordinal in range(3)]
+
+
+def test_whoever_leads_labels_all_pods_and_its_own_last(fake: FakeApi) -> None:
+    new = labels(fake, 1)
+    new.lead()
+    assert told(fake) == ["replica", "primary", "replica"]
+    written = [path for method, path in fake.seen if method == "PATCH"]
+    assert written == [f"{PODS}0", f"{PODS}2", f"{PODS}1"]
+    new.lead()
+    assert [path for method, path in fake.seen if method == "PATCH"] == written
+
+
+def test_a_pod_that_it_has_no_right_to_any_more_keeps_no_other_from_its_label(fake: FakeApi) -> None:
+    """An `up` is taking it out."""
+    fake.fault = lambda _method, path: 403 if path == f"{PODS}2" else None
+    labels(fake, 1).lead()
+    assert told(fake) == ["replica", "primary", None]
+
+
+def test_a_label_that_somebody_took_away_comes_back(fake: FakeApi) -> None:
+    own = labels(fake, 2)
+    own.look(Role.REPLICA, 0.0)
+    own.look(Role.REPLICA, CALM_S - 1)
+    assert fake.seen == []
+    own.look(Role.REPLICA, CALM_S)
+    assert told(fake) == ["primary", "replica", "replica"]
+    fake.objects[f"{PODS}2"]["metadata"]["labels"].clear()
+    own.look(Role.REPLICA, CALM_S + LABEL_CHECK_S)
+    assert told(fake) == ["primary", "replica", "replica"]

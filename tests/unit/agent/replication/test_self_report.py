@@ -1,0 +1,106 @@
+"""What a dataset's member tells of itself while its server comes and goes."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+import pytest
+
+from tests.unit.agent.fakes import PlayedWatch, place
+from valkeyctl.agent.member_status import Data, Kind
+from valkeyctl.agent.monitor import Phase, ServerState
+from valkeyctl.agent.replication.member_status import DatasetState, ReplicationMemberStatus, ReplicationStatusReporter
+
+INFO = (
+    "loading:0\r\nrun_id:r\r\nvalkey_version:9.1.0\r\nmaster_replid:abc\r\nmaster_replid2:0\r\nsecond_repl_offset:-1\r\n"
+    "master_repl_offset:70\r\nslave_repl_offset:70\r\n"
+)
+REPLICA = f"{INFO}role:slave\r\nmaster_host:second\r\nmaster_port:6379\r\n"
+LINKED = f"{REPLICA}master_link_status:up\r\nmaster_sync_in_progress:0\r\n"
+COPYING = f"{REPLICA}master_link_status:down\r\nmaster_link_down_since_seconds:-1\r\nmaster_sync_in_progress:"
+
+
+class Member0:
+    """A telling whose server a test plays, and whose disk is empty."""
+
+    def __init__(self, folder: Path) -> None:
+        self.watch = PlayedWatch()
+        self.held = False
+        self.disk = Data()
+        self.telling = ReplicationStatusReporter(
+            place(folder),
+            self.watch,  # type: ignore[arg-type]
+            lambda: self.disk,
+            held=lambda: self.held,
+            primary=lambda: None,
+            member_at=lambda _host: None,
+        )
+
+    def turns(self, phase: Phase) -> ReplicationMemberStatus:
+        """The server is in a phase in which it tells nothing; what is told then."""
+        now = time.monotonic()
+        return self._take(ServerState(self.watch.state.number + 1, phase, now, now))
+
+    def serves(self, info: str) -> ReplicationMemberStatus:
+        """The server tells this of itself; what is told then."""
+        now = time.monotonic()
+        return self._take(DatasetState(self.watch.state.number + 1, Phase.SERVING, now, now, info=info.encode()))
+
+    def _take(self, state: ServerState) -> ReplicationMemberStatus:
+        self.watch.state = state
+        self.telling.note(state)
+        return self.telling.now()
+
+
+@pytest.fixture
+def member(tmp_path: Path) -> Member0:
+    return Member0(tmp_path)
+
+
+def test_the_server_that_starts_after_one_that_was_about_to_stop_stays(member: Member0) -> None:
+    """As when a server that hangs is ended: others would pass it over for ever."""
+    assert not member.turns(Phase.LOADING).wants_to_stop
+    member.telling.wants_to_stop = True
+    assert member.turns(Phase.LOADING).wants_to_stop
+    assert member.turns(Phase.DOWN).wants_to_stop
+    assert not member.turns(Phase.LOADING).wants_to_stop
+
+
+def test_a_server_that_is_busy_has_what_it_told_last_and_not_what_is_on_its_disk(member: Member0) -> None:
+    """Its primary came back empty in that moment, and took over."""
+    live = member.serves(LINKED).data
+    assert live == Data(Kind.LIVE, "abc", 70)
+    assert member.turns(Phase.SILENT).data == live
+    assert member.turns(Phase.DOWN).data == Data()
+
+
+def test_what_a_server_has_that_never_answered_is_not_known(member: Member0) -> None:
+    """As for an agent that comes back beside a server that runs."""
+    assert member.telling.now().data.kind is Kind.UNKNOWN
+    assert member.turns(Phase.SILENT).data.kind is Kind.UNKNOWN
+    member.held = True
+    assert member.turns(Phase.DOWN).data == Data()
+
+
+def test_a_former_primary_has_more_than_it_loaded_and_less_than_its_successor(member: Member0) -> None:
+    """Until it has copied that one; who was the primary once more starts anew."""
+    member.serves(f"{INFO}role:master\r\n")
+    for syncing in (0, 1, 0):
+        tale = member.serves(f"{COPYING}{syncing}\r\n")
+        assert (tale.data.kind, tale.synced) == (Kind.LIVE, False)
+    assert member.serves(LINKED).synced
+    member.serves(f"{INFO}role:master\r\n")
+    assert member.turns(Phase.DOWN).synced is None
+
+
+@pytest.mark.parametrize("kind", [Kind.LOG, Kind.FULL_LOG])
+def test_a_log_has_at_least_what_copies_that_kept_up_had(member: Member0, kind: Kind) -> None:
+    """Also while its next server waits to be the primary again."""
+    left = member.disk = Data(kind, written_at=5.0)
+    assert member.turns(Phase.DOWN).data == left, "its server wasn't seen"
+    member.serves(f"{INFO}role:master\r\n")
+    assert member.turns(Phase.DOWN).data == Data(kind, "abc", 70, 5.0)
+    assert member.serves(f"{COPYING}0\r\n").data == Data(kind, "abc", 70, 5.0)
+    member.serves(LINKED)
+    assert member.turns(Phase.DOWN).data == left, "what a replica's log has goes by its time"

@@ -1,0 +1,64 @@
+"""One look at a server is made of several answers, and things happen in between."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import nullcontext
+from typing import cast
+
+import pytest
+
+from tests.unit.dataplane.cluster.test_parse import CLUSTER, PRIMARY, A, B
+from tests.unit.dataplane.cluster.views import S00, endpoint
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.client import Command, Reply, Session
+from valkeyctl.dataplane.cluster import parse
+from valkeyctl.dataplane.cluster.observe import _ask, _refuse_another
+from valkeyctl.dataplane.slots import SlotSet
+from valkeyctl.dataplane.view import JobState, NodeView
+
+GIVEN = SlotSet.parse("0-99")
+
+
+class Giver:
+    """A server of 9.1 that is giving slots away, and has done so when it has answered some questions."""
+
+    def __init__(self, ends_after: int) -> None:
+        self.endpoint = endpoint(S00, "10.0.0.1")
+        self.moves_atomically = False
+        self._left = ends_after
+
+    def ask(self, commands: Sequence[Command]) -> list[Reply]:
+        return [self._answer(command) for command in commands]
+
+    def _answer(self, command: Command) -> Reply:
+        ended, self._left = self._left <= 0, self._left - 1
+        if command == parse.WHO:
+            slots = "100-199" if ended else "0-199"
+            return f"{A} 10.0.0.1:6379@16379 myself,master - 0 0 3 connected {slots}\n".encode()
+        if command == parse.JOBS:
+            facts = {"name": "j", "operation": "EXPORT", "source_node": A, "target_node": B, "slot_ranges": "0-99"}
+            facts |= {"state": "success" if ended else "snapshotting", "message": ""}
+            return [[part.encode() for fact in facts.items() for part in fact]]
+        return CLUSTER if command[0] == "CLUSTER" else PRIMARY
+
+
+@pytest.mark.parametrize(
+    ("host", "is_other"),
+    [("t-s1-0.t-headless.test.svc", True), ("t-s0-0.t-headless.test.svc", False), ("", False), ("elsewhere", False)],
+)
+def test_another_member_that_has_the_address_now_is_not_taken_for_this_one(host: str, *, is_other: bool) -> None:
+    own = f"10.0.0.1:6379@16379{f',{host}' if host else ''}"
+    nodes = f"{B} 10.0.0.2:6379@16379,t-s0-1.x master - 0 0 1 connected\n{A} {own} myself,master - 0 0 3 connected\n"
+    assert parse.own_host(nodes.encode()) == host
+    with pytest.raises(errors.ConnectFailed, match="s1-0 answers there now") if is_other else nullcontext():
+        _refuse_another(endpoint(S00, "10.0.0.1"), host)
+
+
+@pytest.mark.parametrize("ends_after", range(9))
+def test_slots_whose_move_has_ended_are_not_with_the_giver_any_more(ends_after: int) -> None:
+    """They would be asked to be moved again, which the server refuses."""
+    seen = _ask(cast("Session", Giver(ends_after)), with_timeout=False)
+    assert isinstance(seen, NodeView)
+    (job,) = seen.jobs
+    assert job.state is JobState.RUNNING or not seen.slots & GIVEN

@@ -1,0 +1,85 @@
+"""Servers, Sentinels and endpoints in one report."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, change, formed, gone
+from tests.unit.dataplane.sentinel.views import SPEC as WATCHED
+from tests.unit.dataplane.sentinel.views import monitoring
+from tests.unit.dataplane.sentinel.world import formed as watched
+from valkeyctl.dataplane.cluster.conditions import Condition, Phase, Status
+from valkeyctl.dataplane.replication.conditions import ENDPOINTS, report, together
+from valkeyctl.dataplane.sentinel.conditions import report as report_sentinels
+
+SERVERS = report(SPEC, formed().view())
+SENTINELS = report_sentinels(WATCHED, watched().view())
+RIGHT = Condition(ENDPOINTS, Status.TRUE, "AsSeen")
+ASTRAY = Condition(ENDPOINTS, Status.FALSE, "NotAsSeen", "t-rw doesn't lead to s0-0")
+
+
+def test_all_right_is_ready() -> None:
+    found = together(SERVERS, SENTINELS, RIGHT, formed=True)
+    assert found.phase is Phase.READY
+    assert {one.status for one in found.conditions} == {Status.TRUE}
+    assert found.conditions[0].type == "Ready"
+    assert (found.primary, found.primaries, found.server_version) == ("t-s0-0", {"s0": "t-s0-0"}, "9.1.2")
+
+
+def test_without_sentinels_nobody_asks_for_them() -> None:
+    assert {one.type for one in together(SERVERS, formed=True).conditions} == {
+        *("Ready", "MembersPresent", "OnePrimary", "ReplicasInSync")
+    }
+
+
+@pytest.mark.parametrize(("formed_once", "phase"), [(True, Phase.DEGRADED), (False, Phase.INITIALIZING)])
+def test_services_that_lead_astray_are_not_ready(formed_once: bool, phase: Phase) -> None:  # noqa: FBT001
+    found = together(SERVERS, SENTINELS, ASTRAY, formed=formed_once)
+    assert found.phase is phase
+    ready = found.conditions[0]
+    assert (ready.type, ready.status, ready.reason) == ("Ready", Status.FALSE, "NotAsSeen")
+    assert "t-rw doesn't lead to s0-0" in ready.message
+
+
+def test_sentinels_that_do_not_agree_are_not_ready() -> None:
+    view = monitoring(watched().view(), 1, quorum=3)
+    found = together(SERVERS, report_sentinels(WATCHED, view), RIGHT, formed=True)
+    assert found.phase is Phase.DEGRADED
+    assert found.conditions[0].status is Status.FALSE
+
+
+def test_a_full_disk_is_not_ready_with_the_reason() -> None:
+    full = change(formed().view(), A, disk_trouble="the append-only file couldn't be written to")
+    found = together(report(replace(SPEC, persistent=True), full), SENTINELS, RIGHT, formed=True)
+    assert found.phase is Phase.DEGRADED
+    assert found.conditions[0].reason == "WriteFailed"
+    assert "s0-0: the append-only file couldn't be written to" in found.conditions[0].message
+    assert "`persistence.size` can grow" in found.conditions[0].message
+    assert together(report(SPEC, full), SENTINELS, RIGHT, formed=True).phase is Phase.READY, "there is no volume"
+
+
+def test_a_primary_that_is_left_alone_and_refuses_writes_is_told() -> None:
+    alone = gone(gone(formed().view(), B), C)
+    assert "TakesWrites" not in {one.type for one in report(SPEC, alone).conditions}, "it takes them"
+    told = report(SPEC, change(alone, A, in_touch=0)).condition("TakesWrites")
+    assert (told.status, told.reason) == (Status.FALSE, "NoReplicaInTouch")
+    assert "s0-0 answers NOREPLICAS" in told.message
+    assert "`minReplicasToWrite: 0`" in told.message
+    replica = change(formed().view(), B, in_touch=0)
+    assert "TakesWrites" not in {one.type for one in report(SPEC, replica).conditions}, "nobody writes to it"
+
+
+def test_what_is_wrong_with_servers_stays_said() -> None:
+    found = together(report(SPEC, gone(formed().view(), C)), SENTINELS, RIGHT, formed=True)
+    assert found.phase is Phase.DEGRADED
+    assert found.conditions[0].reason == "Converging"
+
+
+def test_a_failover_is_no_failure_until_whoever_works_on_it_gives_up() -> None:
+    formed_once = replace(SPEC, formed=True, decided_elsewhere=True)
+    found = together(report(formed_once, gone(formed().view(), A)), SENTINELS, RIGHT, formed=True)
+    assert (found.phase, found.given_up) == (Phase.DEGRADED, Phase.FAILED)
+    found = together(report(formed_once, gone(formed().view(), C)), SENTINELS, RIGHT, formed=True)
+    assert (found.phase, found.given_up) == (Phase.DEGRADED, Phase.DEGRADED)

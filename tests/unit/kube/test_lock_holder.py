@@ -1,0 +1,91 @@
+"""Detection of a dead Lease holder through its lock file."""
+
+import errno
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from valkeyctl.kube import lock as holder_module
+from valkeyctl.kube.lock import Holder, locked_holder, parse_holder, this_process
+
+ROOT = Path(__file__).resolve().parents[3]
+HOLD_FOREVER = """
+import sys, tempfile
+from valkeyctl.kube.lock import locked_holder
+tempfile.tempdir = sys.argv[1]
+with locked_holder("up") as holder:
+    print(holder.as_json(), flush=True)
+    sys.stdin.read()
+"""
+
+
+@pytest.fixture
+def lock_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    return tmp_path
+
+
+@contextmanager
+def holder_process(folder: Path) -> Iterator[Holder]:
+    """Yield a holder in another process, which is killed at the end of the block. It runs with an empty PATH."""
+    command = [sys.executable, "-c", HOLD_FOREVER, str(folder)]
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=ROOT, env={"PATH": ""}
+    ) as process:
+        assert process.stdout is not None
+        try:
+            holder = parse_holder(process.stdout.readline().decode())
+            assert holder is not None
+            yield holder
+        finally:
+            process.kill()
+
+
+def test_a_holder_is_gone_only_after_it_is_killed(lock_folder: Path) -> None:
+    with holder_process(lock_folder) as holder:
+        assert not holder.is_gone()
+    assert holder.is_gone()
+    assert holder.is_gone(), "a check by `status` must not hide the death from the next `up`"
+
+
+def test_a_holder_in_the_same_process_is_alive_and_removes_its_file(lock_folder: Path) -> None:
+    with locked_holder("up") as holder:
+        assert len(list(lock_folder.iterdir())) == 1
+        assert not holder.is_gone()
+    assert list(lock_folder.iterdir()) == []
+
+
+@pytest.mark.usefixtures("lock_folder")
+def test_a_holder_without_a_lock_file_here_is_never_gone() -> None:
+    """It may run on another machine with the same host name."""
+    assert not replace(this_process("up"), pid=999_999_999).is_gone()
+
+
+def test_a_token_cannot_name_another_file(lock_folder: Path) -> None:
+    (lock_folder / "valkeyctl-lease-").mkdir()
+    (lock_folder / "other.lock").touch()
+    assert not replace(this_process("up"), token="/../other").is_gone()  # noqa: S106 - not a secret
+
+
+def test_a_holder_works_without_a_temporary_directory(lock_folder: Path) -> None:
+    lock_folder.rmdir()
+    with locked_holder("up") as holder:
+        assert not holder.is_gone()
+
+
+def test_a_holder_that_cannot_lock_its_file_does_not_look_dead(lock_folder: Path) -> None:
+    def no_locks(_file: object) -> None:
+        raise OSError(errno.ENOLCK, "No locks available")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(holder_module, "_lock", no_locks)
+        with locked_holder("up") as holder:
+            patch.undo()
+            assert not holder.is_gone()
+            assert list(lock_folder.iterdir()) == []

@@ -1,1 +1,0 @@
-"""The dynamic resources: what they decide, and what they show."""

@@ -1,0 +1,60 @@
+"""Whom `up` takes for the primary, where somebody else decides that."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, formed, stray
+from tests.unit.dataplane.sentinel import views
+from tests.unit.dataplane.sentinel.world import address
+from tests.unit.dataplane.sentinel.world import formed as watched
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.replication.plan import Demote, plan
+from valkeyctl.dataplane.sentinel.model import SentinelOutcome, SentinelsView
+from valkeyctl.dataplane.sentinel.state import word_of
+from valkeyctl.operations.replication.switchover import SentinelMode, informed_of
+
+BEFORE = watched().view()
+
+
+class Watched(SentinelMode):
+    """With Sentinels that have said `BEFORE` a moment ago, and say `now` when they are asked."""
+
+    def __init__(self, now: SentinelsView) -> None:
+        nobody: Any = None
+        side: Any = SimpleNamespace(spec=views.SPEC)
+        super().__init__(side, nobody, nobody, nobody, recorded=A.ordinal)
+        self._word, self._asked_at = word_of(views.SPEC, BEFORE.outcomes), time.monotonic()
+        self.now = now
+
+    def _told(self) -> Mapping[Member, SentinelOutcome]:
+        return self.now.outcomes
+
+
+PROMOTED = views.monitoring(BEFORE, 1, address=address(B.ordinal), config_epoch=7)
+PROMOTING = views.monitoring(BEFORE, 1, failing_over=True)
+HARDLY_HEARD = views.silent_sentinel(views.silent_sentinel(BEFORE, 1), 2)
+
+
+@pytest.mark.parametrize(
+    ("now", "demoted"), [(PROMOTED, {A}), (BEFORE, {B}), (PROMOTING, set[Member]()), (HARDLY_HEARD, set[Member]())]
+)
+def test_of_two_primaries_none_steps_back_by_an_old_word(now: SentinelsView, demoted: set[Member]) -> None:
+    """The Sentinels may have promoted B since they were asked last: it would be made a replica of A again."""
+    world = formed()
+    stray(world, B)
+    view = world.view()
+    what = plan(informed_of(view, Watched(now), SPEC), view)
+    steps = what.actions if isinstance(what, Round) else ()
+    assert {step.member for step in steps if isinstance(step, Demote)} == demoted
+
+
+def test_with_one_primary_they_are_not_asked_at_every_look() -> None:
+    spec = informed_of(formed().view(), Watched(PROMOTED), SPEC)
+    assert (spec.decided_elsewhere, spec.last_primary) == (True, A.ordinal)

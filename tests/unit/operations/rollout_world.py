@@ -1,0 +1,108 @@
+"""A pure cluster with Pods around its servers: what a roll does to both, and what must not happen on the way."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+
+from tests.unit.dataplane.cluster.views import formed
+from tests.unit.dataplane.cluster.world import Unsafe, World
+from valkeyctl.dataplane.cluster.plan import Plan, Steps, plan
+from valkeyctl.dataplane.cluster.rollout import plan_roles, upgraded_first
+from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.slots import planned_layout
+from valkeyctl.operations.rollout_plan import Finished, MoveRoles, Next, PodState, Replace, Terms, plan_roll
+
+MOST_STEPS = 200
+
+
+def spec_of(shards: int, replicas: int, **facts: object) -> Spec:
+    return replace(Spec("t", shards, replicas, planned_layout(shards), formed=True), **facts)  # type: ignore[arg-type]
+
+
+@dataclass
+class Scene:
+    """An instance all of whose Pods are of a former template, at its goal otherwise."""
+
+    spec: Spec
+    world: World
+    pods: dict[Member, PodState]
+    terms: Terms = field(default_factory=Terms)
+    replaced: list[Member] = field(default_factory=list[Member])
+    moved: list[Member] = field(default_factory=list[Member])
+
+    def next(self) -> Next:
+        return plan_roll(self.spec, self.world.view(), self.pods, self.terms)
+
+    def declare(self, spec: Spec, version: str) -> None:
+        """Other shards and another version at once: new templates, by which new members start."""
+        self.world.version = version
+        self.world.become(replace(spec, primaries={}, persistent=False))
+        self.spec = replace(spec, leaving=self.world.spec.leaving)
+        self.pods = {m: PodState(m, outdated=self.world.at(m).version != version) for m in spec.members}
+
+    def plan(self) -> Plan:
+        """The data plane's plan as it is while Pods are replaced."""
+        view, outdated = self.world.view(), any(pod.outdated for pod in self.pods.values())
+        return plan(replace(upgraded_first(self.spec, view, outdated=outdated), primaries={}), view)
+
+    def heal(self) -> None:
+        """What the data plane's converge does: until its plan has nothing more to do."""
+        for _ in range(MOST_STEPS):
+            what = self.plan()
+            if not isinstance(what, Steps) or not what.actions:
+                break
+            for step in what.actions:
+                self.world.take(step)
+            self.world.settle()
+        self.world.settle()
+
+    def take(self, step: Next) -> None:
+        """Carry a step out, as the cluster would, and judge it."""
+        if isinstance(step, Replace):
+            self.judge(step)
+            for member in step.members:
+                self.replaced.append(member)
+                self.pods[member] = PodState(member)
+                self.world.fresh(member)
+            self.world.settle()
+            if not step.loses:
+                self.world.check()
+        elif isinstance(step, MoveRoles):
+            wanted = replace(self.spec, primaries=step.primaries)
+            while isinstance(what := plan_roles(wanted, self.world.view()), Steps) and what.actions:
+                for action in what.actions:
+                    self.world.take(action)
+                self.world.settle()
+            for shard, ordinal in step.primaries.items():
+                assert self.world.primary_of(shard) == Member(shard, ordinal)
+                self.moved.append(Member(shard, ordinal))
+        self.heal()
+
+    def judge(self, step: Replace) -> None:
+        """Never what serves, never a last copy, never two of the majority, never more shards than allowed."""
+        running = [member for member in step.members if self.pods[member].runs]
+        shards = {member.shard for member in running}
+        if len(shards) != len(running) or len(shards) > self.terms.parallel_shards:
+            raise Unsafe(f"{len(running)} running Pods of {len(shards)} shards at once")
+        owners = [member for member in running if self.world.at(member).slots]
+        if owners and self.spec.replicas:
+            raise Unsafe("a primary is replaced before it handed over")
+        if len(owners) > 1:
+            raise Unsafe("two of the majority")
+        if owners and not (self.spec.persistent or self.spec.accept_data_loss):
+            raise Unsafe("a last copy")
+
+    def roll(self) -> list[Next]:
+        """Roll to the end; the steps."""
+        taken: list[Next] = []
+        while not isinstance(step := self.next(), Finished):
+            taken.append(step)
+            assert len(taken) < MOST_STEPS, taken[-3:]
+            self.take(step)
+        return taken
+
+
+def scene(spec: Spec, *, parallel: int = 1, outdated: bool = True, version: str = "9.1.2") -> Scene:
+    world = formed(replace(spec, primaries={}, persistent=False), version=version)
+    pods = {member: PodState(member, outdated=outdated) for member in spec.members}
+    return Scene(spec, world, pods, Terms(parallel))

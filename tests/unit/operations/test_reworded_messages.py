@@ -1,0 +1,164 @@
+"""Behavior must not depend on the wording of our own messages.
+
+Each test passes a message with arbitrary text and checks that the typed fields next to it decide what happens.
+"""
+
+from __future__ import annotations
+
+import time
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from tests.unit.kube.fake_api import FakeApi
+from tests.unit.kube.pod_builders import PODS, SETS, pod, waiting, workload
+from valkeyctl.agent.reconcile.heal import ReconcileReporter
+from valkeyctl.cli import collect
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.cluster.conditions import Phase
+from valkeyctl.dataplane.cluster.observe import unreachable
+from valkeyctl.dataplane.cluster.reconcile import Deadline
+from valkeyctl.dataplane.errors import WaitReason
+from valkeyctl.dataplane.model import Endpoint, Member, where
+from valkeyctl.dataplane.plan import PlanLine, Round
+from valkeyctl.dataplane.progress import Progress
+from valkeyctl.dataplane.steps import AssignSlots, CompletedStep, DropSlots, TakeOver, Wait
+from valkeyctl.kube import pods
+from valkeyctl.kube.client import connect
+from valkeyctl.kube.discovery import Directory
+from valkeyctl.kube.errors import ApiBusy
+from valkeyctl.kube.pod_diagnosis import advice, trouble, why_silent
+from valkeyctl.kube.pods import PodFacts
+from valkeyctl.kube.status import Declared, FailureDetails, InstanceStatus, read_status
+from valkeyctl.kube.workloads import evict
+from valkeyctl.operations import paused, update
+from valkeyctl.operations.progress import ProgressReporter
+from valkeyctl.operations.props import Place
+from valkeyctl.operations.replication.switchover import LeaseMode, SentinelMode
+
+TEXT = "any text"
+FIRST, SECOND = Member(0, 0), Member(0, 1)
+PLACE = Place("valkey", "sessions", "owner")
+BAD_IMAGE = PodFacts(FIRST, "sessions-s0-0", "Pending", reason="ErrImagePull")
+
+
+@pytest.fixture
+def account(fake: FakeApi) -> Any:
+    """An `ProgressReporter` whose engine, progress callback and Event recorder are mocks."""
+    return ProgressReporter(connect(fake.kubeconfig, None), PLACE, Mock(), Mock(), Mock(), Deadline(0.0))
+
+
+@pytest.fixture
+def attending() -> Any:
+    """An agent's `ReconcileReporter` whose collaborators are mocks."""
+    runtime = Mock(environment=SimpleNamespace(namespace="valkey", instance="sessions", pod="sessions-s0-0"))
+    return ReconcileReporter(runtime, Mock(), Mock(), Mock(), None, Mock(), InstanceStatus("Ready"), _recorder=Mock())
+
+
+def test_up_warns_about_steps_that_discard_writes(account: Any) -> None:
+    account.keep([CompletedStep("TAKE OVER"), CompletedStep(TEXT, frozenset({2}), discards_writes=True)])
+    account.engine.info.assert_called_once_with("TAKE OVER")
+    account.engine.warn.assert_called_once_with(TEXT)
+    account.recorder.step.assert_called_with(TEXT, {2})
+
+
+def test_up_hides_an_intermediate_ready_report(account: Any) -> None:
+    account.progress(Progress(TEXT, ready=True), more_to_do=True)
+    account.tell.assert_not_called()
+    account.progress(Progress(TEXT), more_to_do=True)
+    account.tell.assert_called_once_with(TEXT)
+
+
+@pytest.mark.parametrize(("step_type", "warnings"), [(AssignSlots, 1), (DropSlots, 0)])
+def test_up_warns_about_data_loss_when_slots_are_reassigned(step_type: type[Any], warnings: int) -> None:
+    work = Mock(_loss_told=False)
+    update._Work.progress(work, Progress(TEXT, new=(CompletedStep(TEXT, step_type=step_type),)))
+    assert work.engine.warn.call_count == warnings
+
+
+def test_up_stores_the_pod_problems_of_a_failure_separately(account: Any) -> None:
+    account.end_badly(errors.Blocked(TEXT, remedy="Fix it."), Phase.DEGRADED, [BAD_IMAGE])
+    status = read_status(account.api, "valkey", "sessions")
+    assert status is not None
+    assert status.failure_details == FailureDetails(
+        pod_problems=tuple(trouble([BAD_IMAGE])), summary=f"{TEXT}. Fix it."
+    )
+
+
+def test_the_agent_warns_about_a_takeover(attending: Any) -> None:
+    attending.progress(Progress(TEXT, new=(CompletedStep("TAKE OVER"), CompletedStep(TEXT, step_type=TakeOver))))
+    attending.runtime.log.info.assert_called_once_with("leader", "TAKE OVER")
+    attending.runtime.log.warning.assert_called_once_with("leader", TEXT)
+
+
+def test_the_agent_marks_only_its_own_failures(attending: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(attending, "_conditions", lambda found, _failure: found)
+    attending.before = InstanceStatus("Failed", failure="failure of up")
+    attending.tell(attending.before, "", "", begun=True)
+    assert not attending.before.failure_details.by_agent
+    attending.tell(attending.before, "", TEXT)
+    assert attending.before.failure_details.by_agent
+
+
+@pytest.mark.parametrize("reason", [WaitReason.PRIMARY_UNDECIDED, WaitReason.OTHER])
+def test_sentinels_are_checked_only_while_the_primary_is_undecided(reason: WaitReason) -> None:
+    sentinels = Mock(**{"_relieve.return_value": []})
+    SentinelMode.admit(sentinels, Round((), (Wait(FIRST, TEXT, reason),)))
+    assert sentinels._relieve.called is (reason is WaitReason.PRIMARY_UNDECIDED)
+
+
+@pytest.mark.parametrize("reason", [WaitReason.PRIMARY_UNDECIDED, WaitReason.OTHER])
+def test_the_lease_is_freed_only_while_the_primary_is_undecided(
+    reason: WaitReason, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    authority = LeaseMode(Mock(), PLACE, (FIRST, SECOND), _holder=FIRST, _unled_since=time.monotonic() - 3600)
+    free = Mock()
+    monkeypatch.setattr(authority, "_free", free)
+    monkeypatch.setattr(authority, "_ignores_leases", lambda _member: False)
+    authority.admit(Round((), (Wait(SECOND, TEXT, reason),)))
+    assert free.called is (reason is WaitReason.PRIMARY_UNDECIDED)
+
+
+def test_status_omits_waits_for_pods_that_cannot_start() -> None:
+    report: Any = SimpleNamespace(phase=Phase.DEGRADED, conditions=(), server_version="")
+    todo = [PlanLine(TEXT, wait_reason=WaitReason.POD_MISSING), PlanLine("wait until it has a running Pod")]
+    found = collect.Found("valkey", "sessions", None, Declared(1, 0))
+    assert collect._answer(found, "", report, [BAD_IMAGE], outcomes={}, members=(), todo=todo).todo == (todo[1],)
+
+
+def test_status_shows_the_cause_of_an_unreachable_member_without_its_address() -> None:
+    endpoint = Endpoint(FIRST, "sessions-s0-0", "host", "10.0.0.1")
+    outcome = replace(unreachable(endpoint, errors.NoAnswer("timed out", where=where(endpoint))), detail=TEXT)
+    assert why_silent(PodFacts(FIRST, "sessions-s0-0", "Running"), outcome) == "timed out"
+
+
+@pytest.mark.parametrize("reason", ["OOMKilled", "Error"])
+def test_more_memory_is_advised_only_after_an_oom_kill(reason: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pods, "_ended", lambda _terminated: TEXT)
+    last = {"terminated": {"exitCode": 137, "reason": reason}}
+    fact = pods.facts_of(FIRST, pod(0, containerStatuses=waiting("CrashLoopBackOff", lastState=last)), workload(0))
+    (line,) = advice([fact])
+    assert ("resources.limits" in line) is (reason == "OOMKilled")
+
+
+def test_a_pause_that_times_out_does_not_list_terminating_pods_as_problems(
+    fake: FakeApi, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(paused, "trouble", lambda facts: [f"problem of {fact.pod}" for fact in facts])
+    terminating, crashing = pod(0, 0), pod(0, 1, containerStatuses=waiting("CrashLoopBackOff"))
+    terminating["metadata"]["deletionTimestamp"] = "2026-11-30T12:00:00Z"
+    fake.put(f"{SETS}/sessions-s0", workload(0))
+    fake.put(f"{PODS}/sessions-s0-0", terminating)
+    fake.put(f"{PODS}/sessions-s0-1", crashing)
+    directory = Directory(connect(fake.kubeconfig, None), "valkey", "sessions")
+    error = paused._not_gone(PLACE, directory, [terminating, crashing])
+    assert "problem of sessions-s0-0" not in error.what
+    assert "problem of sessions-s0-1" in error.what
+
+
+def test_a_refused_eviction_returns_the_message_of_the_api_server() -> None:
+    api = Mock(**{"create.side_effect": ApiBusy(TEXT, status=429, server_message="budget exhausted")})
+    assert evict(api, "valkey", "sessions-s0-0", uid="uid") == "budget exhausted"

@@ -1,0 +1,74 @@
+"""The names under which dynamic resources are stored in a stack's state.
+
+Pulumi pickles a provider by module and class name, and puts the type token into the URN. After a provider has moved,
+existing stacks can be neither updated nor destroyed. After a token has changed, Pulumi deletes the old resource.
+Do not edit a released entry of PROVIDERS to make a test pass.
+"""
+
+import base64
+import io
+import pickle
+from importlib import import_module
+from pathlib import Path
+from typing import Any
+
+from pulumi import dynamic
+
+from tests.golden.render import resources, spec_names
+
+CHECKOUT = Path(__file__).resolve().parents[3]
+PACKAGES = ("components", "valkeyctl")
+
+#: Type token -> import path of the provider class.
+PROVIDERS = {
+    "pulumi-python:dynamic/valkey:AgentCode": "valkeyctl.providers.agent_bundle.AgentCodeProvider",
+    "pulumi-python:dynamic/valkey:Dataset": "valkeyctl.providers.failover.DatasetProvider",
+    "pulumi-python:dynamic/valkey:Namespace": "valkeyctl.providers.namespace.NamespaceProvider",
+    "pulumi-python:dynamic/valkey:Password": "valkeyctl.providers.password.PasswordProvider",
+    "pulumi-python:dynamic/valkey:Prepare": "valkeyctl.providers.preflight.PrepareProvider",
+    "pulumi-python:dynamic/valkey:Sentinels": "valkeyctl.providers.sentinels.SentinelsProvider",
+    "pulumi-python:dynamic/valkey:ShardGuard": "valkeyctl.providers.shard_guard.ShardGuardProvider",
+    "pulumi-python:dynamic/valkey:Topology": "valkeyctl.providers.slots.TopologyProvider",
+}
+#: Base classes, which are never stored in state.
+BASE_CLASSES = {"valkeyctl.providers.base.Provider"}
+
+
+def pickled_paths(serialized: str) -> list[str]:
+    """Return the import paths that unpickling a `__provider` property needs."""
+    paths: list[str] = []
+
+    class Recorder(pickle.Unpickler):
+        def find_class(self, module: str, name: str) -> Any:
+            paths.append(f"{module}.{name}")
+            return super().find_class(module, name)
+
+    Recorder(io.BytesIO(base64.b64decode(serialized))).load()
+    return paths
+
+
+def subclass_paths(base: type) -> set[str]:
+    """Return the import paths of all direct and indirect subclasses that have been imported."""
+    return {
+        path for cls in base.__subclasses__() for path in (f"{cls.__module__}.{cls.__qualname__}", *subclass_paths(cls))
+    }
+
+
+def test_type_tokens_and_pickled_provider_paths_are_unchanged() -> None:
+    stored = {
+        (resource.type, path)
+        for name in spec_names()
+        for resource in resources(name)
+        if "__provider" in resource.inputs
+        for path in pickled_paths(resource.inputs["__provider"])
+    }
+    assert stored == set(PROVIDERS.items()), "a new provider needs an entry here and a golden spec that uses it"
+
+
+def test_every_provider_class_is_listed() -> None:
+    for package in PACKAGES:
+        for source in sorted((CHECKOUT / package).rglob("*.py")):
+            if "Provider" in source.read_text():
+                import_module(".".join(source.relative_to(CHECKOUT).with_suffix("").parts).removesuffix(".__init__"))
+    defined = {path for path in subclass_paths(dynamic.ResourceProvider) if path.partition(".")[0] in PACKAGES}
+    assert defined - BASE_CLASSES == set(PROVIDERS.values())

@@ -1,0 +1,386 @@
+"""Tests of `pulumi_compat`, mostly against the real server for dynamic providers and a fake engine."""
+
+import ast
+import json
+import re
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from concurrent import futures
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import grpc
+import pulumi
+import pulumi_kubernetes as kubernetes
+import pytest
+from google.protobuf import empty_pb2
+from pulumi.dynamic.dynamic import serialize_provider
+from pulumi.runtime.proto import engine_pb2_grpc, provider_pb2, provider_pb2_grpc
+
+from tests.unit.components.recording import record
+from tests.unit.providers.scripted_provider import USER_ERROR, ScriptedProvider
+from valkeyctl.dataplane.errors import Interrupted
+from valkeyctl.providers import pulumi_compat
+from valkeyctl.providers.pulumi_compat import (
+    Engine,
+    ProviderInputs,
+    PulumiCompatError,
+    parse_engine_address,
+    read_stack_config,
+)
+
+ROOT = Path(__file__).resolve().parents[3]
+URN = "urn:pulumi:dev::valkey::pulumi-python:dynamic/valkey:Topology::sessions"
+#: What the engine passes before its address for `--logflow -v=9 --logtostderr --tracing ...`.
+DEBUG_FLAGS = ("--logtostderr", "-v=9", "--tracing", "127.0.0.1:9")
+TIMEOUT_S = 60
+
+
+class FakeEngine(engine_pb2_grpc.EngineServicer):
+    """An engine that records log requests as (message, URN, ephemeral)."""
+
+    def __init__(self) -> None:
+        self.lines: list[tuple[str, str, bool]] = []
+        self._server = grpc.server(futures.ThreadPoolExecutor(max_workers=4))
+        engine_pb2_grpc.add_EngineServicer_to_server(self, self._server)
+        self.address = f"127.0.0.1:{self._server.add_insecure_port('127.0.0.1:0')}"
+        self._server.start()
+
+    def Log(self, request: Any, context: object) -> empty_pb2.Empty:  # noqa: ARG002, N802 - gRPC method
+        self.lines.append((request.message, request.urn, request.ephemeral))
+        return empty_pb2.Empty()
+
+    def stop(self) -> None:
+        self._server.stop(0).wait()
+
+
+@pytest.fixture
+def fake_engine() -> Iterator[FakeEngine]:
+    started = FakeEngine()
+    yield started
+    started.stop()
+
+
+@contextmanager
+def provider_process(*arguments: str, script: Path | None = None) -> Iterator[tuple[subprocess.Popen[bytes], Any]]:
+    """Start Pulumi's server for dynamic providers, or `script` instead. Yields the process and a gRPC client."""
+    process = subprocess.Popen(
+        [sys.executable, "-u", *([str(script)] if script else ["-m", "pulumi.dynamic"]), *arguments],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        cwd=ROOT,
+        env={"PATH": "/usr/bin:/bin", "PYTHONPATH": str(ROOT), "PULUMI_PROJECT": "valkey"},
+    )
+    assert process.stdout is not None
+    with process:
+        try:
+            with grpc.insecure_channel(f"127.0.0.1:{int(process.stdout.readline())}") as channel:
+                yield process, provider_pb2_grpc.ResourceProviderStub(channel)
+        finally:
+            process.kill()
+
+
+def modified_server(folder: Path, pattern: str, replacement: str) -> Path:
+    """Copy the SDK's server with a regular expression replaced, to simulate another SDK version."""
+    source, count = re.subn(pattern, replacement, (Path(pulumi.__file__).parent / "dynamic/__main__.py").read_text())
+    assert count
+    script = folder / "server.py"
+    script.write_text(source)
+    return script
+
+
+def with_props(request: Any, *fields: str, **props: Any) -> Any:
+    for field in fields or ("properties",):
+        getattr(request, field).update({"__provider": serialize_provider(ScriptedProvider()), **props})
+    return request
+
+
+def create(stub: Any, **props: Any) -> Any:
+    return stub.Create(with_props(provider_pb2.CreateRequest(urn=URN), **props), timeout=TIMEOUT_S)
+
+
+def start_slow_create(stub: Any) -> Any:
+    return stub.Create.future(with_props(provider_pb2.CreateRequest(urn=URN), steps=300), timeout=TIMEOUT_S)
+
+
+def delete(stub: Any, urn: str, file: Path) -> None:
+    stub.Delete(with_props(provider_pb2.DeleteRequest(id="id", urn=urn), file=str(file)), timeout=TIMEOUT_S)
+
+
+def assert_what_cause_fix(message: str, what: str) -> None:
+    first, cause, fix = message.splitlines()
+    assert what in first
+    assert cause.startswith("  cause: ")
+    assert fix.startswith("  fix: ")
+    assert "pulumi==" in fix
+
+
+# --- Deletes and the self-check --------------------------------------------------------------------------------------
+
+
+def test_a_delete_without_a_urn_is_refused(fake_engine: FakeEngine, tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    data.touch()
+    with provider_process(fake_engine.address) as (_process, stub):
+        with pytest.raises(grpc.RpcError) as refused:
+            delete(stub, "", data)
+        assert_what_cause_fix(refused.value.details(), "refusing to delete")
+        assert data.exists()
+        delete(stub, URN, data)
+        assert not data.exists()
+
+
+def test_an_sdk_that_hides_the_urn_fails_every_request(fake_engine: FakeEngine, tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    data.touch()
+    script = modified_server(tmp_path, r"\brequest\b", "message")
+    with provider_process(fake_engine.address, script=script) as (_process, stub):
+        for send in (lambda: create(stub), lambda: delete(stub, URN, data)):
+            with pytest.raises(grpc.RpcError) as refused:
+                send()
+            assert_what_cause_fix(refused.value.details(), "URN")
+    assert data.exists()
+
+
+@pytest.mark.parametrize(
+    ("pattern", "replacement", "what"),
+    [
+        (r"import traceback", "", "tracebacks"),
+        (
+            r"(futures.ThreadPoolExecutor\(max_workers=4\))",
+            r"__import__('types').SimpleNamespace(submit=_spawn)",
+            "four",
+        ),
+    ],
+)
+def test_a_missing_optional_internal_logs_one_warning(
+    fake_engine: FakeEngine, tmp_path: Path, pattern: str, replacement: str, what: str
+) -> None:
+    script = modified_server(tmp_path, pattern, replacement)
+    script.write_text(THREAD_PER_REQUEST + script.read_text())
+    with provider_process(fake_engine.address, script=script) as (_process, stub):
+        create(stub)
+        create(stub)
+    [(warning, _urn, _ephemeral)] = fake_engine.lines
+    assert_what_cause_fix(warning, what)
+
+
+#: An executor for the server that uses no thread pool.
+THREAD_PER_REQUEST = """
+def _spawn(function, *arguments):
+    future = futures.Future()
+    __import__("threading").Thread(target=lambda: future.set_result(function(*arguments))).start()
+    return future
+"""
+
+
+def test_a_missing_engine_address_logs_a_warning_to_standard_error() -> None:
+    with provider_process("-v=9") as (process, stub):
+        create(stub)
+        process.kill()
+        assert b"no engine address" in process.communicate()[1]
+
+
+def test_missing_config_internals_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr("pulumi.runtime.config.CONFIG")
+    with pytest.raises(PulumiCompatError) as raised:
+        read_stack_config()
+    assert_what_cause_fix(str(raised.value), "stack config")
+
+
+def test_a_missing_provider_attribute_is_not_taken_for_an_omitted_input() -> None:
+    def program() -> None:
+        provider = kubernetes.Provider("mine", context="prod")
+        del vars(provider)["context"]
+        ProviderInputs(provider).from_attribute("context")
+
+    with pytest.raises(PulumiCompatError, match="`context`"):
+        record(program)
+
+
+# --- Logging and errors ----------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("arguments", "address"),
+    [
+        (["127.0.0.1:4000"], "127.0.0.1:4000"),
+        (["-v=9", "[::1]:4000"], "[::1]:4000"),
+        ([*DEBUG_FLAGS, "localhost:4000"], "localhost:4000"),
+        (["--tracing", "tcp://127.0.0.1:9411", "127.0.0.1:4000", "--later-flag"], "127.0.0.1:4000"),
+        (DEBUG_FLAGS, None),
+        ([], None),
+    ],
+)
+def test_the_engine_address_is_found_among_flags(arguments: list[str], address: str | None) -> None:
+    assert parse_engine_address(arguments) == address
+
+
+@pytest.mark.parametrize("flags", [(), DEBUG_FLAGS])
+def test_log_lines_carry_the_urn_and_the_self_check_is_silent(fake_engine: FakeEngine, flags: tuple[str, ...]) -> None:
+    with provider_process(*flags, fake_engine.address) as (_process, stub):
+        create(stub, action="log")
+    assert fake_engine.lines == [("halfway", URN, True), ("joined 2 nodes", URN, False)]
+
+
+def test_a_user_error_has_no_traceback_but_a_bug_does(fake_engine: FakeEngine) -> None:
+    with provider_process(fake_engine.address) as (_process, stub):
+        with pytest.raises(grpc.RpcError) as user_error:
+            create(stub, action="user error")
+        assert user_error.value.details() == str(USER_ERROR)
+        with pytest.raises(grpc.RpcError) as bug:
+            create(stub, action="bug")
+        assert "Traceback (most recent call last)" in bug.value.details()
+        assert "KeyError: 'a bug'" in bug.value.details()
+
+
+def test_the_diff_of_a_refresh_is_labeled(fake_engine: FakeEngine) -> None:
+    with provider_process(fake_engine.address) as (_process, stub):
+
+        def diff() -> str:
+            stub.Diff(with_props(provider_pb2.DiffRequest(id="id", urn=URN), "olds", "news"), timeout=TIMEOUT_S)
+            return fake_engine.lines[-1][0]
+
+        assert diff() == "to do: switch over"
+        stub.Read(with_props(provider_pb2.ReadRequest(id="id", urn=URN), "properties", "inputs"), timeout=TIMEOUT_S)
+        assert diff() == "to be as declared last: switch over"
+        stub.Check(with_props(provider_pb2.CheckRequest(urn=URN), "olds", "news"), timeout=TIMEOUT_S)
+        assert diff() == "to do: switch over"
+
+
+def test_without_an_engine_messages_go_to_standard_error(capsys: pytest.CaptureFixture[str]) -> None:
+    detached = Engine(None)
+    detached.info("hello")
+    detached.require()
+    assert detached.alive()
+    assert capsys.readouterr().err == "hello\n"
+
+
+def test_a_repeated_waiting_line_is_shown_once(capsys: pytest.CaptureFixture[str]) -> None:
+    detached = Engine(None)
+    for message in ("Pod starting", "Pod starting", "Pod ready", "Pod starting"):
+        detached.waiting(message)
+    assert capsys.readouterr().err.splitlines() == ["Pod starting", "Pod ready", "Pod starting"]
+
+
+# --- Lifetime and concurrency of the process -------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("flags", [(), DEBUG_FLAGS])
+def test_an_idle_provider_exits_with_its_engine(fake_engine: FakeEngine, flags: tuple[str, ...]) -> None:
+    with provider_process(*flags, fake_engine.address) as (process, stub):
+        create(stub)
+        fake_engine.stop()
+        assert process.wait(timeout=TIMEOUT_S / 2) == 0
+
+
+def test_running_work_stops_when_the_engine_exits(fake_engine: FakeEngine) -> None:
+    with provider_process(fake_engine.address) as (process, stub):
+        create(stub)
+        running = start_slow_create(stub)
+        time.sleep(1)
+        assert not running.done()
+        fake_engine.stop()
+        with pytest.raises(grpc.RpcError):
+            running.result(timeout=TIMEOUT_S / 2)
+        process.wait(timeout=TIMEOUT_S / 2)
+
+
+def test_slow_requests_do_not_block_others(fake_engine: FakeEngine) -> None:
+    """The server has four threads by default, and a whole rollout is one request."""
+    with provider_process(fake_engine.address) as (_process, stub):
+        create(stub)
+        rollouts = [start_slow_create(stub) for _ in range(12)]
+        create(stub)
+        assert not any(rollout.done() for rollout in rollouts)
+
+
+def test_an_engine_that_refuses_connections_interrupts_work() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        client = Engine(f"127.0.0.1:{listener.getsockname()[1]}")
+        assert client.alive()
+    time.sleep(0.3)
+    with pytest.raises(Interrupted):
+        client.require()
+    client.info("this line is lost without an error")
+
+
+def test_importing_the_providers_does_not_import_the_kubernetes_client() -> None:
+    code = "import sys, json, valkeyctl.providers; print(json.dumps(list(sys.modules)))"
+    done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
+    assert "kubernetes" not in json.loads(done.stdout)
+
+
+# --- No other module uses Pulumi's internals -------------------------------------------------------------------------
+
+#: Submodules of the SDK, other than `pulumi.dynamic`; private names; and the means of reaching into the server.
+INTERNAL_NAME = re.compile(
+    r"""pulumi\.(runtime|output|resource|invoke|metadata|provider)\b
+    | pulumi\w*(\.\w+)*\._
+    | pulumi\.dynamic\.dynamic\b
+    | pulumi\.(UNKNOWN|contains_unknowns)$
+    | grpc\b
+    | inspect\.(currentframe|stack)$
+    | sys\._getframe$""",
+    re.VERBOSE,
+)
+#: Members of frames and of `Output` that are not public API.
+INTERNAL_ATTRIBUTES = {"f_locals", "f_back", "future", "is_known", "_future", "_is_known", "_is_secret", "_resources"}
+
+
+def internals_used(source: str) -> list[str]:
+    """Return the imports, attributes, calls and strings in `source` that depend on Pulumi's internals."""
+    names: list[str] = []
+    found: list[str] = []
+    for node in ast.walk(ast.parse(source)):
+        match node:
+            case ast.Import():
+                names += [alias.name for alias in node.names]
+            case ast.ImportFrom():
+                names += [f"{node.module}.{alias.name}" for alias in node.names]
+            case ast.Attribute(attr=attribute) if attribute in INTERNAL_ATTRIBUTES:
+                found.append(attribute)
+            case ast.Attribute():
+                names.append(ast.unparse(node))
+            case ast.Call() if ast.unparse(node.func) in ("pulumi.Output", "Output"):
+                found.append("Output()")
+            case ast.Constant(value=str(text)) if text.startswith(("pulumi:pulumi:", "pulumi.runtime", "__provider")):
+                found.append(text)
+            case _:
+                pass
+    return found + [name for name in names if INTERNAL_NAME.match(name)]
+
+
+def test_only_pulumi_compat_uses_pulumi_internals() -> None:
+    files = [
+        ROOT / "__main__.py",
+        ROOT / "settings.py",
+        *ROOT.glob("components/**/*.py"),
+        *ROOT.glob("valkeyctl/**/*.py"),
+    ]
+    users = {file: used for file in files if (used := internals_used(file.read_text()))}
+    assert users.pop(Path(pulumi_compat.__file__).resolve())
+    assert users == {}
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "from pulumi.runtime import rpc",
+        "from pulumi import runtime",
+        "import pulumi.runtime.config",
+        "from pulumi.output import Unknown",
+        "from pulumi_kubernetes import _utilities",
+        "pulumi.runtime.invoke(token, {})",
+        "pulumi.Output(set(), value, known)",
+        "output.future()",
+        "inspect.currentframe()",
+        "props['__provider']",
+    ],
+)
+def test_a_use_of_internals_is_detected(source: str) -> None:
+    assert internals_used(source)

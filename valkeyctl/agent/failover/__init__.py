@@ -1,0 +1,1 @@
+"""Startup rules and failover for each mode: cluster, manual, Sentinel and Lease."""

@@ -1,0 +1,1 @@
+"""Reconciliation by the agents between two runs of `pulumi up`."""

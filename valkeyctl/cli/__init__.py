@@ -1,0 +1,1 @@
+"""The `valkeyctl` command line. Not shipped to Pods."""

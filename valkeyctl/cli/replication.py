@@ -1,0 +1,162 @@
+"""Collection of the status of a replication group and its Sentinels."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+from valkeyctl.cli.members import MemberOverview, SentinelOverview
+from valkeyctl.dataplane.cluster.observe import PATIENT_TIMEOUT_S
+from valkeyctl.dataplane.cluster.plan import Steps
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.plan import Blocked, Plan, PlanLine, Round, StepT
+from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
+from valkeyctl.dataplane.replication.model import ReplicationSpec, ServerView
+from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelView
+from valkeyctl.dataplane.sentinel.state import SentinelState
+from valkeyctl.dataplane.steps import Wait
+from valkeyctl.dataplane.view import Absent, Role
+from valkeyctl.kube.discovery import Directory, SentinelDirectory
+from valkeyctl.kube.pod_diagnosis import remarks, why_silent
+from valkeyctl.kube.pods import PodFacts, sentinel_facts
+from valkeyctl.kube.portforward import dialer_for
+from valkeyctl.kube.replication import Members, ReplicationObservation, look_at, side_of, watch_in_status
+from valkeyctl.kube.secrets import read_credentials
+from valkeyctl.kube.status import Declared, InstanceStatus, recorded_primary
+
+
+def look_with_a_kubeconfig(
+    directory: Directory, declared: Declared, status: InstanceStatus | None, transport: str
+) -> ReplicationObservation:
+    """Asks everybody once, by what the status says is declared. Errors: those of the API; SecretMissing;
+    StatusNotBelieved.
+    """
+    api, namespace, instance = directory.api, directory.namespace, directory.instance
+    known = read_credentials(api, namespace, declared.credentials, "status ConfigMap", instance=instance)
+    spec = ReplicationSpec(
+        instance,
+        declared.replicas,
+        formed=bool(status and status.formed),
+        persistent=declared.persistent,
+        empty=bool(status and status.empty),
+    )
+    watch = watch_in_status(declared.sentinel, namespace, instance)
+    members = Members(namespace, instance, declared.replicas, declared.port)
+    return look_at(
+        spec,
+        directory,
+        dialer_for(transport, api, namespace, known),
+        timeout_s=PATIENT_TIMEOUT_S,
+        side=None if watch is None else side_of(watch, members, api, transport, known),
+        by_lease=declared.automatic_failover_s is not None,
+        recorded=recorded_primary(status),
+    )
+
+
+def servers_of(
+    seen: ReplicationObservation, facts: Sequence[PodFacts], zones: Mapping[str, str]
+) -> tuple[MemberOverview, ...]:
+    """The members, by ordinal. Pure."""
+    k = ReplicationState(seen.spec, seen.view)
+    primary = decide_primary(k).primary
+    by_member = {fact.member: fact for fact in facts}
+    return tuple(_server(k, member, primary, by_member[member], zones) for member in seen.spec.members)
+
+
+def _server(
+    k: ReplicationState, member: Member, primary: ServerView | None, fact: PodFacts, zones: Mapping[str, str]
+) -> MemberOverview:
+    outcome, zone = k.view.outcomes.get(member), zones.get(fact.node, "")
+    if not isinstance(outcome, ServerView):
+        role = "absent" if fact.phase == "Absent" else "unreachable"
+        return MemberOverview(fact.pod, role, node=fact.node, zone=zone, problem=why_silent(fact, outcome))
+    replica = outcome.role is Role.REPLICA
+    follows = primary if replica and primary and k.upstream_of.get(member) == primary.member else None
+    return MemberOverview(
+        fact.pod,
+        str(outcome.role),
+        lag=None if follows is None else max(follows.history.offset - outcome.history.offset, 0),
+        keys=outcome.keys,
+        version=outcome.version,
+        node=fact.node,
+        zone=zone,
+        problem="; ".join(_problems(k, outcome, primary, fact)),
+    )
+
+
+def _problems(k: ReplicationState, node: ServerView, primary: ServerView | None, fact: PodFacts) -> list[str]:
+    problems = remarks(fact)
+    if node.role is Role.PRIMARY and primary is not None and node is not primary:
+        problems.append(f"a second primary beside {primary.member}")
+    if node.role is Role.REPLICA:
+        if primary is not None and k.upstream_of.get(node.member) != primary.member:
+            problems.append(f"follows {node.upstream}")
+        if node.link is not None and not node.link.up:
+            problems.append("copies everything" if node.link.syncing else "its link is down")
+    return problems
+
+
+def facts_of_sentinels(seen: ReplicationObservation) -> list[PodFacts]:
+    """What Kubernetes says of the declared Sentinels' Pods; nothing where none are known. Errors: those of the API."""
+    if seen.side is None or not isinstance(seen.side.directory, SentinelDirectory):
+        return []
+    facts = sentinel_facts(seen.side.directory, seen.side.spec.declared)
+    # Pods of a set that is declared elsewhere are replaced from there: no `up` of this instance does it.
+    return facts if seen.side.watch.own else [replace(fact, outdated=False) for fact in facts]
+
+
+def sentinels_of(
+    seen: ReplicationObservation, facts: Sequence[PodFacts], zones: Mapping[str, str]
+) -> tuple[SentinelOverview, ...]:
+    """The declared Sentinels, by ordinal; none where none watch the dataset. Pure."""
+    if seen.side is None or seen.watchers is None:
+        return ()
+    k = SentinelState(seen.side.spec, seen.watchers)
+    by_member = {fact.member: fact for fact in facts}
+    return tuple(_sentinel(k, one, by_member.get(one) or _unknown_pod(k, one), zones) for one in k.spec.declared)
+
+
+def _unknown_pod(k: SentinelState, one: Sentinel) -> PodFacts:
+    """Of a Sentinel of which no more is known than where it listens: that stands for the name of its Pod."""
+    outcome = k.view.outcomes.get(one)
+    return PodFacts(
+        one, str(one) if outcome is None or isinstance(outcome, Absent) else outcome.endpoint.pod, "Unknown"
+    )
+
+
+def _sentinel(k: SentinelState, one: Sentinel, fact: PodFacts, zones: Mapping[str, str]) -> SentinelOverview:
+    outcome, zone = k.view.outcomes.get(one), zones.get(fact.node, "")
+    if not isinstance(outcome, SentinelView):
+        return SentinelOverview(fact.pod, node=fact.node, zone=zone, problem=why_silent(fact, outcome))
+    monitored = outcome.monitored
+    watched = k.member_at(monitored.address) if monitored else None
+    problems = [
+        *remarks(fact),
+        *([] if monitored else ["doesn't monitor it"]),
+        *(["calls the primary down"] if monitored and monitored.down else []),
+        *(["fails over"] if monitored and monitored.failing_over else []),
+        *([f"no quorum: {outcome.quorum_told}"] if monitored and not outcome.reaches_quorum else []),
+        *(["doesn't act (TILT)"] if outcome.in_tilt else []),
+    ]
+    return SentinelOverview(
+        fact.pod,
+        str(watched or (monitored.address if monitored else "")),
+        len(outcome.others),
+        node=fact.node,
+        zone=zone,
+        version=outcome.version,
+        problem="; ".join(problems),
+    )
+
+
+def lines_of(planned: Plan[StepT] | Steps) -> tuple[PlanLine, ...]:
+    """What `up` would do by a plan, for people, and last what would end it; nothing where all is right. Pure."""
+    if isinstance(planned, Blocked):
+        return (PlanLine(f"come to a stop: {planned.reason}. {planned.remedy}".rstrip(". ") + ".", blocked=planned),)
+    if isinstance(planned, Round | Steps):
+        steps = planned.steps if isinstance(planned, Steps) else (*planned.actions, *planned.waits)
+        lines = (
+            PlanLine(step.describe(), wait_reason=step.reason if isinstance(step, Wait) else None) for step in steps
+        )
+        return (*lines, *(lines_of(planned.blocked) if planned.blocked else ()))
+    return ()

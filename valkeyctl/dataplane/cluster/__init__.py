@@ -1,0 +1,1 @@
+"""Observation, planning and execution for the `cluster` topology."""

@@ -1,0 +1,1 @@
+"""What `pulumi up` does to an instance. Imports no Pulumi: the providers call in here."""

@@ -1,0 +1,87 @@
+"""Refresh and update of a paused replication group, which has no running Pod."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from valkeyctl.dataplane.cluster.conditions import Condition, Phase
+from valkeyctl.kube.client import Api
+from valkeyctl.kube.desired_cluster_state import write_declared_dataset
+from valkeyctl.kube.endpointslices import Wanted, write_endpoints
+from valkeyctl.kube.errors import ApiNotFound
+from valkeyctl.kube.status import InstanceStatus, write_status
+from valkeyctl.kube.workloads import paused_condition
+from valkeyctl.operations.drift import Observation, short
+from valkeyctl.operations.paused import Rest, look_at_rest, rest
+from valkeyctl.operations.progress import Engine
+from valkeyctl.operations.props import Place
+from valkeyctl.operations.replication.drift import is_told
+from valkeyctl.operations.replication.props import DatasetDeclaration, place_outputs
+from valkeyctl.operations.replication.session import declared, for_agents
+from valkeyctl.operations.replication.teardown import leave_at_rest
+from valkeyctl.operations.teardown import last_primary
+
+
+def run_paused(
+    declaration: DatasetDeclaration, engine: Engine, tell: Callable[[str], None], *, formed: bool
+) -> dict[str, Any]:
+    """Returns the outputs when the last Pod has gone. See `rest`."""
+    place = declaration.place
+
+    def tell_agents(api: Api, formed: bool) -> None:  # noqa: FBT001
+        write_declared_dataset(api, place.namespace, for_agents(declaration, formed=formed))
+
+    def part(api: Api, status: InstanceStatus) -> InstanceStatus:
+        leave_at_rest(declaration, status, api, engine)
+        return _lead_nowhere(api, place, status)
+
+    resting = Rest(
+        place,
+        declaration.port,
+        declaration.timeout_s,
+        declared(declaration),
+        tell_agents,
+        part=part,
+    )
+    status = rest(resting, engine, tell, formed=formed)
+    primary = status.primaries.get("s0")
+    return {
+        **_outputs(declaration, Phase.PAUSED, paused_condition(())),
+        **({"primary": primary} if primary else {}),
+        **({"server_version": status.server_version} if status.server_version else {}),
+        "formed": status.formed,
+    }
+
+
+def _lead_nowhere(api: Api, place: Place, status: InstanceStatus) -> InstanceStatus:
+    """Other Pods may get the addresses that the Services lead to, and clients would send them their password.
+
+    Who was the primary may be known by the endpoints alone, so that is noted first: it counts when the Pods come back.
+    """
+    primary = last_primary(api, place.namespace, place.instance)
+    if primary:
+        status = replace(status, primaries={"s0": primary})
+        write_status(api, place.namespace, place.instance, place.owner, status)
+    with suppress(ApiNotFound):  # one that was made paused has none yet
+        write_endpoints(api, place.namespace, place.instance, Wanted(rw=(), ro=()))
+    return status
+
+
+def look_paused(declaration: DatasetDeclaration, *, formed: bool) -> Observation:
+    """As `look`, where no Pod is to run. One that does is something to do, and nobody asks it."""
+    return look_at_rest(
+        Observation,
+        declaration.place,
+        declaration.port,
+        formed=formed,
+        told=lambda api, formed: is_told(api, declaration, formed=formed),
+        outputs=partial(_outputs, declaration),
+    )
+
+
+def _outputs(declaration: DatasetDeclaration, phase: Phase, condition: Condition) -> dict[str, Any]:
+    return {"phase": str(phase), "conditions": [short(condition)], **place_outputs(declaration)}

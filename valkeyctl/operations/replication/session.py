@@ -1,0 +1,125 @@
+"""The Kubernetes client and the server and Sentinel connections that one provider call uses."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from valkeyctl.dataplane.client import Credentials, Dialer
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.replication.model import ReplicationSpec
+from valkeyctl.kube.client import Api
+from valkeyctl.kube.desired_state import DeclaredDataset, DeclaredSentinels
+from valkeyctl.kube.discovery import Directory
+from valkeyctl.kube.replication import SentinelSide, described, side_of
+from valkeyctl.kube.status import Declared
+from valkeyctl.operations.props import Place
+from valkeyctl.operations.replication.props import DatasetDeclaration
+from valkeyctl.operations.session import api_of, dialer_of
+
+
+@dataclass(frozen=True)
+class DatasetSession:
+    """One declaration with the ways to its Pods. `spec` says what is declared, and not yet who decides the primary."""
+
+    declaration: DatasetDeclaration
+    api: Api
+    credentials: Credentials
+    dialer: Dialer
+    directory: Directory
+    spec: ReplicationSpec
+    sentinels: SentinelSide | None = None
+
+    @property
+    def place(self) -> Place:
+        """Where the instance is."""
+        return self.declaration.place
+
+    @property
+    def members(self) -> Sequence[Member]:
+        """The declared members."""
+        return self.spec.members
+
+    @property
+    def live_settings(self) -> Mapping[str, str]:
+        """What every running server is to have, as it tells it."""
+        return self.declaration.live_settings
+
+
+def open_session(
+    declaration: DatasetDeclaration, *, formed: bool, empty: bool, patience_s: float = 0.0
+) -> DatasetSession:
+    """Reads the credentials, prepares the ways, and finds out which members are leaving.
+
+    `empty`: it is known that there was no key when it was last seen.
+
+    Errors: those of the API; SecretMissing.
+    """
+    place = declaration.place
+    api = api_of(place, patience_s=patience_s)
+    dialer = dialer_of(place, api, declaration.credentials)
+    credentials = dialer.credentials
+    directory = Directory(api, place.namespace, place.instance, declaration.port)
+    spec = ReplicationSpec(
+        instance=place.instance,
+        replicas=declaration.replicas,
+        # None of these is for agents: they act on no consent.
+        accept_data_loss=declaration.allow_data_loss,
+        formed=formed,
+        persistent=declaration.persistent,
+        empty=empty,
+    )
+    leaving = tuple(sorted(m for m in directory.there() if m.shard == 0 and m not in spec.members))
+    watch = declaration.watch
+    return DatasetSession(
+        declaration=declaration,
+        api=api,
+        credentials=credentials,
+        dialer=dialer,
+        directory=directory,
+        spec=replace(spec, leaving=leaving),
+        sentinels=None if watch is None else side_of(watch, declaration.members, api, place.transport, credentials),
+    )
+
+
+def for_agents(declaration: DatasetDeclaration, *, formed: bool) -> DeclaredDataset:
+    """What the agents are told of a declaration. Pure."""
+    watch = declaration.watch
+    return DeclaredDataset(
+        owner=declaration.place.owner,
+        instance=declaration.place.instance,
+        architecture=declaration.architecture,
+        replicas=declaration.replicas,
+        formed=formed,
+        persistent=declaration.persistent,
+        port=declaration.port,
+        heal=declaration.heal,
+        paused=declaration.paused,
+        primary=declaration.primary,
+        automatic_failover_s=declaration.automatic_failover_s,
+        sentinels=None
+        if watch is None
+        else DeclaredSentinels(
+            name=watch.name,
+            sentinels=watch.addresses,
+            quorum=watch.quorum,
+            down_after_ms=watch.parameters.down_after_ms,
+            failover_timeout_ms=watch.parameters.failover_timeout_ms,
+            parallel_syncs=watch.parameters.parallel_syncs,
+        ),
+    )
+
+
+def declared(declaration: DatasetDeclaration) -> Declared:
+    """What the status ConfigMap says of a declaration. Pure."""
+    return Declared(
+        shards=1,
+        replicas=declaration.replicas,
+        port=declaration.port,
+        credentials=declaration.credentials,
+        paused=declaration.paused,
+        architecture=declaration.architecture,
+        persistent=declaration.persistent,
+        automatic_failover_s=declaration.automatic_failover_s,
+        sentinel=None if declaration.watch is None else described(declaration.watch),
+    )

@@ -1,0 +1,164 @@
+"""Base class of all dynamic providers, and the input that identifies the Kubernetes cluster."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+import pulumi
+from pulumi import dynamic
+
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.providers.pulumi_compat import (
+    PulumiCompatError,
+    engine,
+    plain_props,
+    requested_urn,
+    start_provider_process,
+)
+from valkeyctl.providers.replace_guard import KnownConnections, Urns
+
+# ----------------------------------------------------------------------------------------------------------------------
+# How a program tells the lifecycle where Kubernetes is.
+
+#: Inputs of every resource here that are secret in Pulumi's state. A kubeconfig holds keys and tokens.
+SECRET_OUTPUTS = ["kubeconfig"]
+
+
+@dataclass(frozen=True)
+class Connection:
+    """How to reach the API server, and through it the Pods.
+
+    context      context of the kubeconfig; pinned, so that switching contexts by hand never redirects an `up`.
+                 None means the kubeconfig's current context.
+    kubeconfig   contents of a kubeconfig, or the path of one; None means the ambient one ($KUBECONFIG, ~/.kube/config,
+                 else the service account of the Pod that Pulumi runs in). Kept as a secret in any case.
+    transport    "portForward" reaches Pods through the API server; "direct" dials their addresses, which works only
+                 from inside the cluster's network.
+    """
+
+    context: pulumi.Input[str] | None = None
+    kubeconfig: pulumi.Input[str] | None = None
+    transport: str = "portForward"
+
+    def props(self) -> dict[str, Any]:
+        """The inputs of a dynamic resource that say how to connect; the kubeconfig is marked as a secret."""
+        secret = None if self.kubeconfig is None else pulumi.Output.secret(self.kubeconfig)
+        return {"context": self.context, "kubeconfig": secret, "transport": self.transport}
+
+
+def options(opts: pulumi.ResourceOptions | None) -> pulumi.ResourceOptions:
+    """The caller's options with the secret outputs added; nothing of the caller's is overridden."""
+    own = pulumi.ResourceOptions(additional_secret_outputs=SECRET_OUTPUTS)
+    return pulumi.ResourceOptions.merge(own, opts) if opts is not None else own
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Base class of all dynamic providers.
+#
+# Pulumi behavior that shapes it: a provider is pickled by reference to its class, so it has no state and its import
+# path is permanent. `check` receives the old inputs; `diff`, `update` and `delete` receive the old outputs. Numbers
+# arrive as floats. Methods run concurrently. Subclasses see a value that is unknown during a preview as
+# `pulumi_compat.UNKNOWN`.
+
+Props = dict[str, Any]
+
+ways, urns = KnownConnections(), Urns()
+
+
+class Provider(dynamic.ResourceProvider):
+    """Base provider. Subclasses implement the methods that end in `_it`, which have Pulumi's semantics."""
+
+    # The pickle holds only a class name, so making it secret would only add noise to every diff.
+    serialize_as_secret_always: bool = False
+    #: Whether an instance has exactly one such resource. If so, it must not exist under two URNs.
+    one_per_instance: bool = False
+
+    # --- Implemented by subclasses -----------------------------------------------------------------------------------
+
+    def check_it(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
+        """Validate the inputs and return those to use. Also runs in a preview. A ValkeyctlError fails the check."""
+        return news
+
+    def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
+        """Return whether the resource needs an update or a replacement."""
+        raise NotImplementedError
+
+    def create_it(self, props: Props) -> dynamic.CreateResult:
+        """Create the resource, adopting objects that already exist."""
+        raise NotImplementedError
+
+    def read_it(self, id_: str, props: Props) -> dynamic.ReadResult:
+        """Return the observed state. Must not raise if it is unreachable, because that would make `destroy` fail."""
+        return dynamic.ReadResult(id_, props)
+
+    def update_it(self, olds: Props, news: Props) -> Props:
+        """Update the resource and return its outputs."""
+        raise NotImplementedError
+
+    def delete_it(self, props: Props) -> None:
+        """Delete the resource. Must succeed if it is already gone."""
+
+    # --- Called by Pulumi --------------------------------------------------------------------------------------------
+
+    def configure(self, req: dynamic.ConfigureRequest) -> None:  # noqa: ARG002
+        """Set up and check the provider process. Pulumi calls this before any other method, and only in that process.
+
+        Raises PulumiCompatError if the installed SDK is unsafe to use.
+        """
+        start_provider_process()
+
+    def check(self, _olds: Props, news: Props) -> dynamic.CheckResult:
+        """Record that the program declares the resource, then call `check_it`."""
+        with engine().working():
+            engine().declared()
+            olds, news = plain_props(_olds), plain_props(news)
+            try:
+                ways.declares(olds, news)
+                urns.declares(type(self).__name__, requested_urn(), olds, news)
+                return dynamic.CheckResult(self.check_it(olds, news), [])
+            except ValkeyctlError as error:
+                return dynamic.CheckResult(news, [dynamic.CheckFailure("", str(error))])
+
+    def diff(self, _id: str, _olds: Props, _news: Props) -> dynamic.DiffResult:
+        """Call `diff_it`."""
+        with engine().working(), engine().comparing():
+            return self.diff_it(plain_props(_olds), plain_props(_news))
+
+    def create(self, props: Props) -> dynamic.CreateResult:
+        """Call `create_it`."""
+        with engine().working():
+            return self.create_it(plain_props(props))
+
+    def read(self, id_: str, props: Props) -> dynamic.ReadResult:
+        """Record that the resource is in Pulumi's state, then call `read_it`."""
+        with engine().working():
+            engine().refreshed()
+            if self.one_per_instance:
+                urns.reads(type(self).__name__, requested_urn(), props)
+            return self.read_it(id_, plain_props(props))
+
+    def update(self, _id: str, _olds: Props, _news: Props) -> dynamic.UpdateResult:
+        """Call `update_it`."""
+        with engine().working():
+            return dynamic.UpdateResult(self.update_it(plain_props(_olds), plain_props(_news)))
+
+    def delete(self, _id: str, _props: Props) -> None:
+        """Call `delete_it`, unless a replacement of the resource has adopted the same objects (ADR 28).
+
+        Raises PulumiCompatError if the URN is unknown, and ChangeRefused if the program may still declare the objects.
+        """
+        with engine().working():
+            kind, urn = type(self).__name__, requested_urn()
+            if not urn:
+                raise PulumiCompatError(
+                    f"refusing to delete {_id}: its objects may belong to a replacement that is in use",
+                    "the URN of the resource cannot be determined from Pulumi's request",
+                )
+            props = ways.with_newest(plain_props(_props))
+            if urns.is_replaced_by_itself(kind, urn, props):
+                return
+            urns.refuse_ambiguous_replacement(kind, urn, props)
+            if self.one_per_instance:
+                urns.refuse_deletion(kind, urn, props)
+            self.delete_it(props)
