@@ -23,12 +23,12 @@ def spans(marks: Sequence[Mark]) -> list[tuple[str, float, float]]:
 
 
 def chart(marks: Sequence[Mark], total_s: float, *, width: int = 60) -> str:
-    """Draw one bar per resource, followed by the progress messages of the Topology resource."""
+    """Draw one bar per resource, followed by the progress messages of the SlotAssignment resource."""
     lines = [f"{'resource':<44} {'start':>6} {'end':>6} {'took':>6}"]
     for name, start, end in spans(marks):
         indent = round(start / total_s * width)
         bar = " " * indent + "█" * max(1, round((end - start) / total_s * width))
         lines.append(f"{name:<44} {start:6.2f} {end:6.2f} {end - start:6.2f} |{bar:<{width}}|")
     lines.append(f"{'whole command':<44} {0:6.2f} {total_s:6.2f} {total_s:6.2f}")
-    lines += [f"  {mark.seconds:6.2f}  {mark.text}" for mark in marks if mark.text.startswith("say Topology")]
+    lines += [f"  {mark.seconds:6.2f}  {mark.text}" for mark in marks if mark.text.startswith("say SlotAssignment")]
     return "\n".join(lines)

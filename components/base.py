@@ -13,7 +13,7 @@ import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
 from valkeyctl.dataplane.model import CLIENT_PORT
-from valkeyctl.providers import AgentCode, Dataset, Password, Prepare, Topology
+from valkeyctl.providers import AgentCode, Password, Preflight, PrimaryAssignment, SlotAssignment
 from valkeyctl.providers.agent_bundle import agent_bundle
 
 from .args import rules
@@ -97,7 +97,7 @@ class ValkeyInstance(pulumi.ComponentResource):
         self._files = config_data(args)
         self._password = args.auth.password_secret or SecretKey(name=self._names.secret, key=PASSWORD_KEY)
 
-    def _tell(self, brought_about: Topology | Dataset) -> None:
+    def _tell(self, brought_about: SlotAssignment | PrimaryAssignment) -> None:
         """Takes the outputs that all instances have from the resource that makes Valkey what is declared."""
         self.namespace = pulumi.Output.from_input(self._settings.namespace)
         self.phase = brought_about.phase
@@ -128,13 +128,13 @@ class ValkeyInstance(pulumi.ComponentResource):
 
     _below = below
 
-    def _prepare(self, opts: ResourceOptions | None, **more: Any) -> Prepare:
+    def _prepare(self, opts: ResourceOptions | None, **more: Any) -> Preflight:
         """What the program says the component depends on (its namespace, say), its first resource depends on.
 
         `more`: what the architecture has to say beside.
         """
         args = self._settings
-        return Prepare(
+        return Preflight(
             self._instance,
             connection=self._access.connection,
             provider_id=self._access.provider_id,
@@ -190,7 +190,7 @@ class ValkeyInstance(pulumi.ComponentResource):
                 objects += [("v1", "PersistentVolumeClaim", claim) for claim in self._claim_names(shard)]
         return objects
 
-    def _surroundings(self, prepare: Prepare) -> list[pulumi.Resource]:
+    def _surroundings(self, prepare: Preflight) -> list[pulumi.Resource]:
         """What is there before the first Pod."""
         names, metadata = self._names, self._identity.metadata
         first = self._below(prepare, provider=self._access.objects)
@@ -244,7 +244,7 @@ class ValkeyInstance(pulumi.ComponentResource):
         """What the agents may do."""
         raise NotImplementedError
 
-    def _agents_own(self, prepare: Prepare) -> list[pulumi.Resource]:
+    def _agents_own(self, prepare: Preflight) -> list[pulumi.Resource]:
         """The agents' code, their account, and what it may do."""
         names, args = self._names, self._settings
         metadata, first = self._identity.metadata(names.agent), self._below(prepare, provider=self._access.objects)
@@ -275,7 +275,7 @@ class ValkeyInstance(pulumi.ComponentResource):
         ]
 
     def _workload(
-        self, shard: int, prepare: Prepare, before: Sequence[pulumi.Resource]
+        self, shard: int, prepare: Preflight, before: Sequence[pulumi.Resource]
     ) -> kubernetes.apps.v1.StatefulSet:
         """The StatefulSet of a shard, with its claims before it."""
         args, name = self._settings, self._names.workload(shard)
@@ -342,7 +342,7 @@ class ValkeyInstance(pulumi.ComponentResource):
     def _claim_names(self, shard: int) -> list[str]:
         return [self._names.claim(shard, ordinal) for ordinal in range(self._settings.replicas + 1)]
 
-    def _claims(self, shard: int, prepare: Prepare) -> list[pulumi.Resource]:
+    def _claims(self, shard: int, prepare: Preflight) -> list[pulumi.Resource]:
         persistence = self._settings.persistence
         if persistence is None:
             return []

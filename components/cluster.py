@@ -10,7 +10,7 @@ from pulumi import ResourceOptions
 
 from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.kube.labels import CLUSTER
-from valkeyctl.providers import Prepare, ShardGuard, Topology
+from valkeyctl.providers import Preflight, ShardGuard, SlotAssignment
 
 from .args.instance import ClusterArgs
 from .base import ValkeyInstance
@@ -26,7 +26,7 @@ class ValkeyCluster(ValkeyInstance):
     `name` is the instance's. Its objects in Kubernetes are called `<name>-…`, so it is a DNS label of at most 47
     characters.
 
-    Order: `Prepare` refuses what belongs to others before anything is written; then password, files, Services,
+    Order: `Preflight` refuses what belongs to others before anything is written; then password, files, Services,
     policies, the agents' account and claims; then a StatefulSet and a guard for each shard; last the topology, which
     returns when Valkey itself is right. Destroyed in reverse.
     """
@@ -62,7 +62,7 @@ class ValkeyCluster(ValkeyInstance):
             secret=self._password.name,
         )
 
-    def _shard(self, shard: int, prepare: Prepare, before: Sequence[pulumi.Resource]) -> list[pulumi.Resource]:
+    def _shard(self, shard: int, prepare: Preflight, before: Sequence[pulumi.Resource]) -> list[pulumi.Resource]:
         """The StatefulSet of a shard, and the guard that must let it go after it."""
         workload = self._workload(shard, prepare, before)
         guard = ShardGuard(
@@ -80,9 +80,9 @@ class ValkeyCluster(ValkeyInstance):
         """The layout, where a person wrote one."""
         return {str(shard): slots for shard, slots in sorted(self._args.slots.items())} if self._args.slots else None
 
-    def _topology(self, prepare: Prepare, shards: Sequence[pulumi.Resource]) -> Topology:
+    def _topology(self, prepare: Preflight, shards: Sequence[pulumi.Resource]) -> SlotAssignment:
         args = self._args
-        return Topology(
+        return SlotAssignment(
             self._instance,
             connection=self._access.connection,
             owner=self._owner,

@@ -13,7 +13,7 @@ from pulumi import Alias, ResourceOptions
 from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.dataplane.sentinel.model import OPERATOR_KEY, SENTINEL, SENTINEL_PORT
 from valkeyctl.kube.labels import FAILOVER, REPLICA, monitored_name, sentinel_host
-from valkeyctl.providers import Dataset, Prepare
+from valkeyctl.providers import Preflight, PrimaryAssignment
 
 from .args.instance import Persistence
 from .args.replication import FailoverArgs, ReplicaArgs
@@ -44,7 +44,7 @@ SHARD = 0
 class ValkeyDataset(ValkeyInstance):
     """The base of the two. Their children have the same names, and each component is aliased to the other's type.
 
-    Order: `Prepare` refuses what belongs to others before anything is written; then password, files, Services,
+    Order: `Preflight` refuses what belongs to others before anything is written; then password, files, Services,
     policies, the agents' account and claims; then the StatefulSet; last the dataset, which returns when Valkey itself
     is right. Destroyed in reverse.
     """
@@ -85,7 +85,7 @@ class ValkeyDataset(ValkeyInstance):
         """What each of its own Sentinels has of a volume: False for none; None where it has no Sentinels."""
         return None
 
-    def _watchers(self, prepare: Prepare) -> ValkeySentinel | None:  # noqa: ARG002
+    def _watchers(self, prepare: Preflight) -> ValkeySentinel | None:  # noqa: ARG002
         """The Sentinels that belong to the instance."""
         return None
 
@@ -108,7 +108,7 @@ class ValkeyDataset(ValkeyInstance):
             secret=self._password.name,
         )
 
-    def _role_services(self, prepare: Prepare) -> list[pulumi.Resource]:
+    def _role_services(self, prepare: Preflight) -> list[pulumi.Resource]:
         """Where the primary is, and where the replicas are. Whom they lead to is written once it is known."""
         return [
             kubernetes.core.v1.Service(
@@ -120,10 +120,10 @@ class ValkeyDataset(ValkeyInstance):
             for name in (self._names.primary, self._names.replicas)
         ]
 
-    def _dataset(self, prepare: Prepare, *after: pulumi.Resource) -> Dataset:
+    def _dataset(self, prepare: Preflight, *after: pulumi.Resource) -> PrimaryAssignment:
         args = self._args
         handover = args.handover
-        return Dataset(
+        return PrimaryAssignment(
             self._instance,
             connection=self._access.connection,
             owner=self._owner,
@@ -243,7 +243,7 @@ class ValkeyFailover(ValkeyDataset):
     def _sentinel_storage(self) -> Mapping[str, Any] | bool | None:
         return None if self._failover.sentinel.reference else storage_of(self._sentinel_persistence()) or False
 
-    def _watchers(self, prepare: Prepare) -> ValkeySentinel | None:
+    def _watchers(self, prepare: Preflight) -> ValkeySentinel | None:
         if self._failover.sentinel.reference is not None:
             return None
         return ValkeySentinel(

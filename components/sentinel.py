@@ -12,7 +12,7 @@ from pulumi import ResourceOptions
 
 from valkeyctl.dataplane.sentinel.model import CLIENTS_KEY, CRASH_AT_HANDOVER, OPERATOR, OPERATOR_KEY, SENTINEL_PORT
 from valkeyctl.kube.labels import SENTINEL
-from valkeyctl.providers import Password, Prepare, Sentinels
+from valkeyctl.providers import Password, Preflight, SentinelMonitor
 
 from .args.sentinel import SentinelArgs
 from .base import component_type, owner_of, revision_of
@@ -34,7 +34,7 @@ class OfInstance:
     `timeout_s`: how long one `up` works on the instance at most.
     """
 
-    prepare: Prepare
+    prepare: Preflight
     access: Access
     paused: bool
     timeout_s: int
@@ -120,11 +120,11 @@ class ValkeySentinel(pulumi.ComponentResource):
 
     _below = below
 
-    def _prepare(self, opts: ResourceOptions | None) -> Prepare:
+    def _prepare(self, opts: ResourceOptions | None) -> Preflight:
         """Refuses what belongs to others; what the program says the component depends on, this depends on."""
         args = self._args
         objects = sentinel_objects(self._names, args.replicas, persistent=args.persistence is not None)
-        return Prepare(
+        return Preflight(
             self._names.everything,
             connection=self._access.connection,
             provider_id=self._access.provider_id,
@@ -141,7 +141,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             opts=ResourceOptions(parent=self, depends_on=opts.depends_on if opts else None),
         )
 
-    def _workload(self, prepare: Prepare) -> kubernetes.apps.v1.StatefulSet:
+    def _workload(self, prepare: Preflight) -> kubernetes.apps.v1.StatefulSet:
         """The StatefulSet, with all that is there before the first Pod."""
         name, pods = self._names.everything, self._pods
         first = self._below(prepare, provider=self._access.objects)
@@ -174,7 +174,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             opts=self._below(*before, provider=self._access.objects, ignore_changes=statefulset.IGNORED_CHANGES),
         )
 
-    def _passwords(self, prepare: Prepare) -> list[pulumi.Resource]:
+    def _passwords(self, prepare: Preflight) -> list[pulumi.Resource]:
         """One for clients, and one for ourselves and the Sentinels among themselves: both in one Secret."""
         made: list[pulumi.Resource] = []
         for key in (CLIENTS_KEY, OPERATOR_KEY):
@@ -192,7 +192,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             made.append(password)
         return made
 
-    def _claims(self, prepare: Prepare) -> list[pulumi.Resource]:
+    def _claims(self, prepare: Preflight) -> list[pulumi.Resource]:
         persistence = self._args.persistence
         if persistence is None:
             return []
@@ -206,8 +206,8 @@ class ValkeySentinel(pulumi.ComponentResource):
             for name in map(self._names.claim, range(self._args.replicas))
         ]
 
-    def _sentinels(self, workload: pulumi.Resource) -> Sentinels:
-        return Sentinels(
+    def _sentinels(self, workload: pulumi.Resource) -> SentinelMonitor:
+        return SentinelMonitor(
             self._names.everything,
             connection=self._access.connection,
             owner=self._owner,

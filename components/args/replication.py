@@ -18,7 +18,7 @@ from .validation import Model, Problem, fail, refuse
 # Rules about the arguments of one dataset that concern several of them at once.
 
 
-def problems(args: Dataset) -> Iterator[Problem]:
+def problems(args: ReplicationSettings) -> Iterator[Problem]:
     """Everything that is wrong with the arguments together, each with the path of the one to change."""
     yield from rules.common(args)
     last = f"0 to {args.replicas}" if args.replicas else "just 0"
@@ -175,5 +175,5 @@ class FailoverArgs(FailoverSettings, Placed):
     """A dataset with Sentinels and where it lives: the arguments of `ValkeyFailover`."""
 
 
-Dataset = ReplicaSettings | FailoverSettings
+ReplicationSettings = ReplicaSettings | FailoverSettings
 """The settings of one dataset, whoever fails it over."""

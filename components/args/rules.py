@@ -15,7 +15,7 @@ from .validation import LEAST_BYTES, Path, Problem, memory_bytes, quantity, size
 
 if TYPE_CHECKING:
     from .instance import ClusterSettings, InstanceSettings, Resources
-    from .replication import Dataset
+    from .replication import ReplicationSettings
 
 #: Below this, nodes that are merely busy are taken for dead; above the other, a dead one goes unnoticed for minutes.
 NODE_TIMEOUT_MS = (1000, 120_000)
@@ -59,7 +59,7 @@ def problems(args: ClusterSettings) -> Iterator[Problem]:
     yield from _primaries(args)
 
 
-def common(args: ClusterSettings | Dataset) -> Iterator[Problem]:
+def common(args: ClusterSettings | ReplicationSettings) -> Iterator[Problem]:
     """The same, of what an instance of any architecture has."""
     if args.image is not None and args.version is not None:
         yield Problem(("version",), args.version, "image says which version is run; remove one of the two")
@@ -128,7 +128,7 @@ def _primaries(args: ClusterSettings) -> Iterator[Problem]:
             yield Problem(("primaries", str(shard)), ordinal, f"there is no such member: the ordinals are {last}")
 
 
-def _config(args: ClusterSettings | Dataset) -> Iterator[Problem]:
+def _config(args: ClusterSettings | ReplicationSettings) -> Iterator[Problem]:
     version = version_of(args.server_image)
     server = f"Valkey {version[0]}.{version[1]}" if version else "Valkey"
     config = {name: str(value) for name, value in args.config.items()}
@@ -141,7 +141,7 @@ def _config(args: ClusterSettings | Dataset) -> Iterator[Problem]:
         yield Problem(("config", name), config[name], reason)
 
 
-def _config_rules(args: ClusterSettings | Dataset, config: dict[str, str]) -> Iterator[tuple[str, str]]:
+def _config_rules(args: ClusterSettings | ReplicationSettings, config: dict[str, str]) -> Iterator[tuple[str, str]]:
     if args.tls is None:
         vain = "does nothing without tls, which stands beside config"
         yield from ((name, vain) for name in config if name.startswith("tls-"))

@@ -11,7 +11,7 @@ from valkeyctl.agent.config.files import BASE, DEFAULTS, LIVE, MEMORY, NEWER
 from valkeyctl.dataplane.info import BUFFERS, directive
 
 from ..args.instance import ClusterSettings
-from ..args.replication import Dataset, ReplicaSettings
+from ..args.replication import ReplicaSettings, ReplicationSettings
 from ..args.validation import memory_bytes, size_bytes
 from ..manifests import tls
 from .validate import WIRE_WORDS, canonical, default_maxmemory, owned_reason, replica_buffer, value_problem
@@ -33,7 +33,7 @@ NODE_TIMEOUT_MS = 5000
 SAVE_BEHAVIOR = "cluster-config-save-behavior"
 
 
-Settings = ClusterSettings | Dataset
+Settings = ClusterSettings | ReplicationSettings
 
 
 def config_data(args: Settings) -> dict[str, str]:
@@ -42,7 +42,7 @@ def config_data(args: Settings) -> dict[str, str]:
     A dataset has the scripts of all its architectures: while it changes, Pods of the former template start by theirs.
     """
     here = Path(__file__).parents[1] / "scripts"
-    scripts = (*SCRIPTS, WATCHDOG) if isinstance(args, Dataset) else SCRIPTS
+    scripts = (*SCRIPTS, WATCHDOG) if isinstance(args, ReplicationSettings) else SCRIPTS
     limit = args.resources.limits.memory
     return {
         BASE: base_file(args),
@@ -241,7 +241,7 @@ def _owned_live(args: Settings) -> dict[str, str]:
     return dict(sorted(owned.items()))
 
 
-def _enough_replicas(args: Dataset) -> dict[str, str]:
+def _enough_replicas(args: ReplicationSettings) -> dict[str, str]:
     """How many replicas a primary needs to take writes, and how lately they have to have answered.
 
     Where agents fail over, a primary that is cut off from all others refuses writes by itself, whatever becomes of the

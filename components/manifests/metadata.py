@@ -25,7 +25,8 @@ RESTART_ANNOTATION = "valkeyctl/restart"
 #: What is waited for, and how long, is the topology resource's business.
 NO_WAIT = {"pulumi.com/skipAwait": "true"}
 #: Server-side apply refuses a field that somebody else has written since (`kubectl patch`, `edit`, `scale`), and so
-#: fails the `up` that is to put it back. Only the instance's own objects carry this: `Prepare` has refused all others.
+#: fails the `up` that is to put it back. Only the instance's own objects carry this: `Preflight` has refused all
+#: others.
 #: An annotation and no option of the provider's: it holds under a provider of the program's own too.
 PUT_BACK = {"pulumi.com/patchForce": "true"}
 

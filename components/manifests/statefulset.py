@@ -59,7 +59,7 @@ def claim_spec(persistence: Persistence) -> PersistentVolumeClaimSpecArgsDict:
 
 
 def storage_of(persistence: Persistence | None) -> dict[str, Any] | None:
-    """What may not change freely from one `up` to the next, for `Prepare` to compare."""
+    """What may not change freely from one `up` to the next, for `Preflight` to compare."""
     if persistence is None:
         return None
     size = persistence.size

@@ -35,7 +35,7 @@ _IMMUTABLE_FIELDS: Mapping[str, tuple[tuple[str, ...], ...]] = {
         ("spec", "volumeName"),
     ),
 }
-TOPOLOGY = "pulumi-python:dynamic/valkey:Topology"
+SLOT_ASSIGNMENT = "pulumi-python:dynamic/valkey:SlotAssignment"
 
 
 def retained(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
@@ -125,7 +125,7 @@ def deleted_or_replaced(resources: Sequence[Resource], params: Params, context: 
 
 def slots_moved(resource: Resource, params: Params, context: Context) -> Iterator[Violation]:
     """Report a slot layout change that migrates more than `maxSlots` slots."""
-    if resource.type != TOPOLOGY:
+    if resource.type != SLOT_ASSIGNMENT:
         return
     planned = at(resource.props, "layout")
     old = context.previous_state().get(resource.urn)

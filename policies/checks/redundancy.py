@@ -23,7 +23,7 @@ from ..server_config import server_directives, server_settings
 from ..servers import data_containers, is_sentinel, sentinel_containers
 
 #: The dynamic resource that configures the quorum of the Sentinels.
-DATASET = "pulumi-python:dynamic/valkey:Dataset"
+PRIMARY_ASSIGNMENT = "pulumi-python:dynamic/valkey:PrimaryAssignment"
 HOST, ZONE = "kubernetes.io/hostname", "topology.kubernetes.io/zone"
 PRIMARY, REPLICA = "primary", "replica"
 #: Label values that Helm charts use when the primary and the replicas are separate workloads.
@@ -122,7 +122,7 @@ def _too_few_replicas(resource: Resource, count: int | None, params: Params) -> 
 
 def sentinel_quorum(resources: Sequence[Resource], _params: Params, _: Context) -> Iterator[Violation]:
     """Report an even or too small number of Sentinels, and a quorum that is not a majority. Zero means paused."""
-    for dataset in (item for item in resources if item.type == DATASET):
+    for dataset in (item for item in resources if item.type == PRIMARY_ASSIGNMENT):
         sentinel = at(dataset.props, "sentinel")
         count, quorum = as_int(at(sentinel, "replicas")), as_int(at(sentinel, "quorum"))
         if count is not None and quorum is not None:

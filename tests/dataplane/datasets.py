@@ -242,7 +242,7 @@ def primary_of(dataset: Dataset, view: ReplicationView, spec: ReplicationSpec | 
 
 
 class Servers(Protocol):
-    """What a writer has to know of a dataset: a `Dataset`, or one with agents."""
+    """What a writer has to know of a dataset: a `PrimaryAssignment`, or one with agents."""
 
     @property
     def servers(self) -> Mapping[Member, object]:

@@ -19,7 +19,7 @@ from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.model import Member
 from valkeyctl.operations import pause
 from valkeyctl.operations import paused as resting
-from valkeyctl.providers.slots import TopologyProvider
+from valkeyctl.providers.slots import SlotAssignmentProvider
 
 #: All that is written on the way, to the servers and to Kubernetes, but for the StatefulSets.
 WRITES = {
@@ -37,14 +37,14 @@ class Stack:
     outs: dict[str, Any]
 
     def up(self, *, paused: bool) -> None:
-        """The resources in Pulumi's order: `Prepare`, each StatefulSet that has another size, the topology."""
+        """The resources in Pulumi's order: `Preflight`, each StatefulSet that has another size, the topology."""
         prepare(self.scene, paused=paused)
         for shard in range(SHARDS):
             if (Member(shard, 0) in self.scene.fleet.directory()) == paused:
                 scale(self.scene, 0 if paused else 1 + REPLICAS, shard)
                 self.killer.step("scale")
         inputs = self.scene.props(persistent=True, paused=paused, timeout_s=scenes.DEADLINE_S)
-        self.outs = TopologyProvider().update("valkey/sessions", self.outs, inputs).outs or {}
+        self.outs = SlotAssignmentProvider().update("valkey/sessions", self.outs, inputs).outs or {}
 
     def assert_is(self, *, paused: bool) -> None:
         """As declared, to Pulumi, to the agents and to clients."""

@@ -15,7 +15,7 @@ from tests.integration.operations.test_rollout import Stage, prepared, stages
 from tests.integration.operations.test_upgrade_and_scale import NEW, declare_newer, lines
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.operations.progress import ProgressReporter
-from valkeyctl.providers.preflight import PrepareProvider
+from valkeyctl.providers.preflight import PreflightProvider
 
 SHARDS, MOST_KILLS = 3, 100
 
@@ -23,7 +23,7 @@ SHARDS, MOST_KILLS = 3, 100
 def may_be_taken_back(stage: Stage, *, volumes: bool) -> bool:
     """Whether the preview of the older version passes."""
     olds, news = (prepared(stage, version=version, persistent=volumes) for version in ("9.1.2", "8.1.8"))
-    return PrepareProvider().check(olds, news).failures == []
+    return PreflightProvider().check(olds, news).failures == []
 
 
 @pytest.mark.parametrize("volumes", [False, True], ids=["in memory", "on volumes"])

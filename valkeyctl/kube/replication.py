@@ -78,7 +78,8 @@ class Watch:
 
 
 def watch_of(told: Mapping[str, Any] | None, namespace: str) -> Watch | None:
-    """The Sentinels that `sentinel` of `Dataset` names; `namespace`: the instance's. None where there are none. Pure.
+    """The Sentinels that `sentinel` of `PrimaryAssignment` names; `namespace`: the instance's. None where there are
+    none. Pure.
 
     Numbers may come as floats.
     """

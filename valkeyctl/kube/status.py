@@ -48,7 +48,7 @@ class Declared:
     `persistent`: the members have volumes.
 
     Of one dataset: `automatic_failover_s`, the duration of the Lease by which its agents fail over, None where they
-    don't; `sentinel`, the Sentinels that watch it, as `Dataset` takes them.
+    don't; `sentinel`, the Sentinels that watch it, as `PrimaryAssignment` takes them.
     """
 
     shards: int

@@ -87,7 +87,7 @@ def tell_paused(api: Api, place: Place, told: Told, *, paused: bool) -> None:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What `Prepare` does before the Pods of an instance that is to be paused go, and before they come back.
+# What `Preflight` does before the Pods of an instance that is to be paused go, and before they come back.
 #
 # Pulumi scales all StatefulSets to zero at once, and their Pods stop in no order. So before that, writes are held and
 # all copies made equal: then it doesn't matter who stops when, nobody has to take over from anybody, and each disk

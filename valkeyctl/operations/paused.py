@@ -165,7 +165,7 @@ def look_at_rest(
     except ValkeyctlError as error:
         return kind(right=False, problem=str(error), outputs=unreachable(str(error)))
     phase = Phase.DEGRADED if running else Phase.PAUSED
-    # Whose StatefulSet asks for them is put back by Kubernetes' provider; that is said by `Prepare`.
+    # Whose StatefulSet asks for them is put back by Kubernetes' provider; that is said by `Preflight`.
     return kind(right=not running, told_to_agents=told_to_agents, outputs=outputs(phase, paused_condition(running)))
 
 

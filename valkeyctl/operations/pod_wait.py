@@ -198,7 +198,8 @@ def put_back_sizes(directory: Directory, members: Collection[Member]) -> list[Co
 def make_room(directory: Directory, k: ClusterState, *, sure_after_s: float = PATIENCE_S) -> list[CompletedStep]:
     """Has the StatefulSets of shards that have left ask for no Pod; a line for each that did. Idempotent.
 
-    For Pods that find no room: Pulumi deletes those StatefulSets only when the `Topology` is done, which waits for
+    For Pods that find no room: Pulumi deletes those StatefulSets only when the `SlotAssignment` is done, which waits
+    for
     these Pods. And where Pulumi doesn't know them, since the `up` that made them was killed: their Pods, which are
     never ready, would keep others from being evicted. Should the shards be declared again, they get their number back
     as above.

@@ -36,14 +36,15 @@ _WHO_FAILS_OVER = {
 
 
 def foretell(olds: Props, news: Props) -> Iterator[str]:
-    """A line for each thing that the properties of a `Prepare` tell by themselves; none for an instance that is new."""
+    """Yield one preview line per change that the `Preflight` inputs show. Yield nothing for a new instance."""
     if olds:
         tellers = (_another_architecture, _another_version, _less_memory, _more_copies, _fewer_shards)
         yield from filter(None, (tell(olds, news) for tell in tellers))
 
 
 def foretell_settings(olds: Props, news: Props) -> Iterator[str]:
-    """Which settings running servers are told, and which replace Pods: of the properties of a `Topology` or `Dataset`.
+    """Which settings running servers are told, and which replace Pods: of the properties of a `SlotAssignment` or
+    `PrimaryAssignment`.
 
     None where the instance is paused before or after: servers start with them then. Of what takes a start no value is
     shown: it may be a seed (`hash-seed`). Passwords are refused in a stack config.
@@ -70,8 +71,9 @@ def foretell_settings(olds: Props, news: Props) -> Iterator[str]:
 
 
 def foretell_sentinels(olds: Props, news: Props) -> Iterator[str]:
-    """How the Sentinels are to watch from now on, where that changes: of the properties of a `Dataset`, in the words of
-    the stack config. None where it is paused before or after. How many there are, `Prepare` tells.
+    """How the Sentinels are to watch from now on, where that changes: of the properties of a `PrimaryAssignment`, in
+    the words of
+    the stack config. None where it is paused before or after. How many there are, `Preflight` tells.
     """
     before, after = olds.get("sentinel"), news.get("sentinel")
     if not before or not after or is_unknown([before, after]) or olds.get("paused") or news.get("paused"):
@@ -105,7 +107,7 @@ def _another_version(olds: Props, news: Props) -> str:
 
 
 def _fewer_shards(olds: Props, news: Props) -> str:
-    """Where their slots go, the `Topology` tells."""
+    """Where their slots go, the `SlotAssignment` tells."""
     had, gets = olds.get("shards"), news.get("shards")
     if had is None or gets is None or is_unknown([had, gets]) or int(gets) >= int(had):
         return ""

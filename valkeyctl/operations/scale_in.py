@@ -117,7 +117,8 @@ def retreat(place: Place, declared: ReplicaScaleIn, engine: Engine, tell: Callab
 # ----------------------------------------------------------------------------------------------------------------------
 # Before a cluster gets fewer shards: do those that stay have the memory for all slots?
 #
-# `Topology` asks that too, before slots move; but Pulumi writes other things before it, such as what the agents may
+# `SlotAssignment` asks that too, before slots move; but Pulumi writes other things before it, such as what the agents
+# may
 # touch. They could heal a shard no more that goes on having its slots.
 
 
@@ -142,7 +143,7 @@ def refuse_too_few(place: Place, declared: ShardScaleIn, engine: Engine, *, pati
     api = api_of(place, patience_s=patience_s)
     leaving = Directory(api, place.namespace, place.instance, declared.port).beyond(declared.shards)
     status = read_status(api, place.namespace, place.instance) if leaving else None
-    # The count is 0 if no `up` has finished since the status was created; `Topology` then checks the capacity.
+    # The count is 0 if no `up` has finished since the status was created; `SlotAssignment` then checks the capacity.
     if status is None or not status.formed or status.shards in (0, declared.shards):
         return
     found = present(place, port=declared.port, credentials=declared.credentials, patience_s=patience_s)

@@ -236,7 +236,7 @@ def _hindrance(
             if problem:
                 return f"{name} isn't well for {member} ({problem})"
         missing = [member for member in others if member not in monitoring]
-        # Those that are new learn it from its `Dataset`, which comes after them: the others do without.
+        # Those that are new learn it from its `PrimaryAssignment`, which comes after them: the others do without.
         if missing and len(monitoring) < majority(_voters(told, name)):
             return f"{missing[0]} must monitor {name} again before"
     return ""
@@ -255,7 +255,7 @@ _LOOK_S = 0.3
 
 @dataclass(frozen=True)
 class SentinelSet:
-    """What `Sentinels` declares. `credentials`: how this program signs in at them."""
+    """What `SentinelMonitor` declares. `credentials`: how this program signs in at them."""
 
     place: Place
     directory: SentinelDirectory

@@ -2,22 +2,22 @@
 
 from valkeyctl.providers.agent_bundle import AgentCode
 from valkeyctl.providers.base import Connection
-from valkeyctl.providers.failover import Dataset
+from valkeyctl.providers.failover import PrimaryAssignment
 from valkeyctl.providers.namespace import Namespace
 from valkeyctl.providers.password import Password
-from valkeyctl.providers.preflight import Prepare
-from valkeyctl.providers.sentinels import Sentinels
+from valkeyctl.providers.preflight import Preflight
+from valkeyctl.providers.sentinels import SentinelMonitor
 from valkeyctl.providers.shard_guard import ShardGuard
-from valkeyctl.providers.slots import Topology
+from valkeyctl.providers.slots import SlotAssignment
 
 __all__ = [
     "AgentCode",
     "Connection",
-    "Dataset",
     "Namespace",
     "Password",
-    "Prepare",
-    "Sentinels",
+    "Preflight",
+    "PrimaryAssignment",
+    "SentinelMonitor",
     "ShardGuard",
-    "Topology",
+    "SlotAssignment",
 ]

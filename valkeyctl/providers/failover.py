@@ -49,13 +49,13 @@ _KEPT = ("server_version", "primary")
 _FORMED = "formed"
 
 
-class DatasetProvider(Provider):
+class PrimaryAssignmentProvider(Provider):
     """Pickled by reference into Pulumi's state: the path of this class may never change."""
 
     one_per_instance = True
 
     def check_it(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
-        """Refuses roles for members that there won't be. `Prepare` refuses what the instance as it stands can't do."""
+        """Reject a `primary` or switchover target that is not a member. `Preflight` checks the running instance."""
         from valkeyctl.operations.replication.props import refuse_nobody  # noqa: PLC0415
 
         refuse_nobody(news)
@@ -77,7 +77,7 @@ class DatasetProvider(Provider):
             return dynamic.DiffResult(changes=True, replaces=replaces)
         seen = _look(olds, news, {} if declared else olds)
         if seen.problem:
-            engine().progress(seen.problem)  # Prepare says it for good, where it matters
+            engine().progress(seen.problem)  # Preflight says it for good, where it matters
         if loss := seen.loss(consent=consent):
             engine().to_do(loss, warn=True)
         # Of what is about to change, what the servers lack now tells nothing.
@@ -137,9 +137,9 @@ def _brought_about(olds: Props, news: Props) -> Props:
     return {**news, **bring_about(declaration, engine(), engine().progress, formed=_was_ready(olds))}
 
 
-class Dataset(dynamic.Resource, module="valkey", name="Dataset"):
+class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignment"):
     """One permanent resource an instance of the architectures `replica` and `failover`; depends on its StatefulSet, and
-    with Sentinels of its own on their `Sentinels`.
+    with Sentinels of its own on their `SentinelMonitor`.
     """
 
     phase: pulumi.Output[str]
@@ -178,7 +178,7 @@ class Dataset(dynamic.Resource, module="valkey", name="Dataset"):
         """`architecture`: "replica" or "failover". `timeout_s`: deadline of one `up` for this instance; Pulumi's custom
         timeouts do not reach a dynamic provider. `allow_data_loss`: a person's consent to go on with less data than
         there may be elsewhere. `persistent`: the Pods have volumes. `heal`, `settings`, `workload_revision`, `version`
-        and `paused` as for `Topology`.
+        and `paused` as for `SlotAssignment`.
 
         `primary_ordinal`: the member that is to be the primary; None leaves the role wherever it is. `handover`:
         `{"to": "1" | "any", "token": …}`: the role is handed over once, as soon as another token is declared than
@@ -223,4 +223,4 @@ class Dataset(dynamic.Resource, module="valkey", name="Dataset"):
             "server_version": None,
             "secret_name": None,
         }
-        super().__init__(DatasetProvider(), name, props, options(opts))
+        super().__init__(PrimaryAssignmentProvider(), name, props, options(opts))

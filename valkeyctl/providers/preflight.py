@@ -15,7 +15,7 @@ from valkeyctl.providers.base import Connection, Props, Provider, options, urns
 from valkeyctl.providers.pulumi_compat import engine, requested_urn
 from valkeyctl.providers.replace_guard import refuse_replaced_provider
 
-# Prepare: the first resource of an instance. It refuses, before any write, objects that belong to somebody else.
+# Preflight: the first resource of an instance. It refuses, before any write, objects that belong to somebody else.
 #
 # Then it makes what the Pods' agents write into and may not make: the status ConfigMap, the one that will tell them
 # what is declared, and the Lease.
@@ -39,7 +39,7 @@ _COMPARED = (
 )
 
 
-class PrepareProvider(Provider):
+class PreflightProvider(Provider):
     """Pickled by reference into Pulumi's state: the path of this class may never change."""
 
     one_per_instance = True
@@ -166,7 +166,7 @@ class PrepareProvider(Provider):
             remove_traces(api, place.namespace, place.instance, ours)
 
 
-class Prepare(dynamic.Resource, module="valkey", name="Prepare"):
+class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
     """Looks at every object that the instance is going to write, and refuses those that others own.
 
     Everything else of an instance depends on it. `check` looks at preview, `create` and `update` once more just before
@@ -214,10 +214,12 @@ class Prepare(dynamic.Resource, module="valkey", name="Prepare"):
         change, and where no running server can judge the others, one is started for a moment to try them all; None
         where the stack config names no setting. `trial_placement`: where that server's Pod runs, as for
         `Trial`. `replicas`: how many each primary is to have. `shards`, `slots`, `workload_revision`,
-        `allow_data_loss`, `credentials` and `paused` as for `Topology`. `tls`: the certificates of servers that speak
+        `allow_data_loss`, `credentials` and `paused` as for `SlotAssignment`. `tls`: the certificates of servers that
+        speak
         it, and whom they have to speak for, as for `look_at_certificates`. `architecture`: "replica" or "failover";
         None for a cluster; "sentinel" for a set of Sentinels by itself, of which nothing but its objects counts.
-        `sentinels`: as `sentinel` of `Dataset`, where the instance has Sentinels: before some of them go, they are
+        `sentinels`: as `sentinel` of `PrimaryAssignment`, where the instance has Sentinels: before some of them go,
+        they are
         released. `sentinel_storage`: as `storage`, of its own Sentinels; False where they have none. `provider_id`: of
         the program's own Kubernetes provider, where `connection` is what that says. `cluster_identifier`: of the
         provider that makes the objects.
@@ -250,4 +252,4 @@ class Prepare(dynamic.Resource, module="valkey", name="Prepare"):
             "cluster_identifier": cluster_identifier,
             "sentinel_storage": dict(sentinel_storage) if isinstance(sentinel_storage, Mapping) else sentinel_storage,
         }
-        super().__init__(PrepareProvider(), name, props, options(opts))
+        super().__init__(PreflightProvider(), name, props, options(opts))

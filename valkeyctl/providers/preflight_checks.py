@@ -51,7 +51,7 @@ from valkeyctl.providers.pulumi_compat import engine, requested_urn
 from valkeyctl.providers.replace_guard import server_of, way_of
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What the inputs of `Prepare` say, in the words of those who work with them.
+# What the inputs of `Preflight` say, in the words of those who work with them.
 
 
 def architecture_of(props: Props) -> str:
@@ -101,7 +101,7 @@ def workloads_of(api: Api, place: Place) -> set[Wanted]:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What `Prepare` does about Pods whose StatefulSet was deleted around them.
+# What `Preflight` does about Pods whose StatefulSet was deleted around them.
 #
 # They can't be asked, so nothing could move their slots or roles, or hold their writes, before they go; and where no
 # StatefulSet of theirs is declared any more, they wouldn't go at all.
@@ -172,7 +172,7 @@ def _named(orphans: Sequence[Orphan], between: str) -> str:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What `Prepare` refuses, and warns of, before anything is written: what others own, and what can't be done to what is
+# What `Preflight` refuses, and warns of, before anything is written: what others own, and what can't be done to what is
 # there. Each raises ChangeRefused, or the errors of the API.
 
 

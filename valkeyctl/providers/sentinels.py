@@ -27,7 +27,7 @@ DECLARED_KEYS = (
 )
 
 
-class SentinelsProvider(Provider):
+class SentinelMonitorProvider(Provider):
     """Pickled by reference into Pulumi's state: the path of this class may never change."""
 
     one_per_instance = True
@@ -57,8 +57,10 @@ class SentinelsProvider(Provider):
         return dict(news)
 
 
-class Sentinels(dynamic.Resource, module="valkey", name="Sentinels"):
-    """One a set of Sentinels; depends on its StatefulSet. A `Dataset` that is monitored by the set depends on it."""
+class SentinelMonitor(dynamic.Resource, module="valkey", name="SentinelMonitor"):
+    """One a set of Sentinels; depends on its StatefulSet. A `PrimaryAssignment` that is monitored by the set depends on
+    it.
+    """
 
     def __init__(
         self,
@@ -92,4 +94,4 @@ class Sentinels(dynamic.Resource, module="valkey", name="Sentinels"):
             "workload_revision": workload_revision,
             "paused": paused,
         }
-        super().__init__(SentinelsProvider(), name, props, options(opts))
+        super().__init__(SentinelMonitorProvider(), name, props, options(opts))

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from valkeyctl.operations.drift import Seen
 
 
-class TopologyProvider(Provider):
+class SlotAssignmentProvider(Provider):
     """Pickled by reference into Pulumi's state: the path of this class may never change."""
 
     one_per_instance = True
@@ -44,7 +44,7 @@ class TopologyProvider(Provider):
         live = None
         place = place_of(news)
         if not olds.get("layout") and not is_unknown([place.namespace, place.context, place.kubeconfig]):
-            # That an unreachable API server ends the preview is for Prepare to say, once.
+            # That an unreachable API server ends the preview is for Preflight to say, once.
             with contextlib.suppress(ValkeyctlError):
                 live = read_status(api_of(place), place.namespace, place.instance)
         return planned_inputs(olds, news, live)
@@ -68,7 +68,7 @@ class TopologyProvider(Provider):
         else:
             return dynamic.DiffResult(changes=True, replaces=replaces)
         if seen.problem:
-            engine().progress(seen.problem)  # Prepare says it for good, where it matters
+            engine().progress(seen.problem)  # Preflight says it for good, where it matters
         if moving:
             moves = told_moves(before, news, seen.weight, done=seen.moved)
         else:
@@ -168,7 +168,7 @@ def _converged(props: Props, olds: Props | None = None) -> Props:
     return {**props, _PLANNED: props["layout"], **found}
 
 
-class Topology(dynamic.Resource, module="valkey", name="Topology"):
+class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
     """One permanent resource an instance; depends on all its StatefulSets and guards."""
 
     phase: pulumi.Output[str]
@@ -263,4 +263,4 @@ class Topology(dynamic.Resource, module="valkey", name="Topology"):
             "server_version": None,
             "secret_name": None,
         }
-        super().__init__(TopologyProvider(), name, props, options(opts))
+        super().__init__(SlotAssignmentProvider(), name, props, options(opts))

@@ -86,7 +86,7 @@ def test_the_component_serves_another_program(sandbox: Sandbox, kube: Kube, inst
     _configure(stack, **CHANGES)
     seen = stack.run("preview")
     operations = seen.log.operations()
-    assert "Topology cache" in operations
+    assert "SlotAssignment cache" in operations
     assert [name for name, op in operations.items() if "replace" in op or "delete" in op] == []
     assert seen.changes() != {}
 

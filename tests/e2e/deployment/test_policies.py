@@ -19,7 +19,7 @@ from tests.e2e.harness.environment import CHECKOUT
 from tests.e2e.harness.program import Result, Stack, lay_out
 from tests.unit.policies.cases import BAD, Case
 from tests.unit.policies.objects import (
-    TOPOLOGY,
+    SLOT_ASSIGNMENT,
     config_map,
     everything,
     network_policy,
@@ -43,7 +43,7 @@ class Anything(dynamic.ResourceProvider):
     def create(self, props):
         return dynamic.CreateResult("it", props)
 
-class Topology(dynamic.Resource, module="valkey", name="Topology"):
+class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
     pass
 
 class Made(dynamic.Resource):
@@ -64,8 +64,8 @@ def filled(value):
 
 for entry in json.loads(config.get("resources") or "[]"):
     options = pulumi.ResourceOptions(protect=entry["protect"] or None, ignore_changes=entry["ignored"])
-    if entry["type"].endswith(":Topology"):
-        Topology(Anything(), entry["name"], entry["props"], options)
+    if entry["type"].endswith(":SlotAssignment"):
+        SlotAssignment(Anything(), entry["name"], entry["props"], options)
         continue
     options = pulumi.ResourceOptions.merge(options, pulumi.ResourceOptions(provider=render))
     pulumi.CustomResource(entry["type"], entry["name"], filled(entry["props"]), options)
@@ -98,7 +98,7 @@ class Team:
                 "ignored": one.ignore_changes,
             }
             for one in resources
-            if one.is_kubernetes or one.type == TOPOLOGY
+            if one.is_kubernetes or one.type == SLOT_ASSIGNMENT
         ]
         values = {"other:resources": json.dumps(listed), **config}
         self._stack.config_file.write_text(json.dumps({"config": values, **self._salt()}))

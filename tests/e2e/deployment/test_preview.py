@@ -58,7 +58,7 @@ def test_changing_settings_replaces_nothing(formed: Formed, kube: Kube, change: 
     finally:
         formed.stack.configure({INSTANCE: small()})
     operations = seen.log.operations()
-    assert f"Topology {INSTANCE}" in operations, seen.output
+    assert f"SlotAssignment {INSTANCE}" in operations, seen.output
     assert seen.code == 0, seen.output
     forbidden = {name: op for name, op in operations.items() if "replace" in op or "delete" in op}
     if change == "a password of one's own":

@@ -12,7 +12,7 @@ def test_the_second_says_who_holds_it(sandbox: Sandbox, kube: Kube) -> None:
     allow_pods(kube, sandbox.namespace, 1)
     first, second = (sandbox.stack("same", config=tiny()) for _ in range(2))
     working = first.start("up", "--yes", "--skip-preview")
-    working.until(lambda mark: mark.startswith("start create Topology"))
+    working.until(lambda mark: mark.startswith("start create SlotAssignment"))
     eventually("the lease is taken", lambda: _holder(kube, sandbox.namespace), timeout_s=20)
     holder = _holder(kube, sandbox.namespace)
     assert holder is not None

@@ -13,7 +13,9 @@ DEADLINE_S = 15
 def test_up_ends_at_its_deadline_and_names_pod_and_reason(sandbox: Sandbox, kube: Kube) -> None:
     stack = sandbox.stack(config=tiny(resources={"requests": {"cpu": "64"}}, timeoutSeconds=DEADLINE_S))
     failed = stack.up(expect=-1)
-    took = failed.log.at(f"failed create Topology {INSTANCE}") - failed.log.at(f"start create Topology {INSTANCE}")
+    took = failed.log.at(f"failed create SlotAssignment {INSTANCE}") - failed.log.at(
+        f"start create SlotAssignment {INSTANCE}"
+    )
     assert DEADLINE_S - 2 < took < DEADLINE_S + 10
     assert f"{INSTANCE}-s0-0" in failed.output
     assert "nsufficient cpu" in failed.output

@@ -34,7 +34,7 @@ class Both(Deployment[Dataset]):
         """What a preview says that `up` will do to the servers of each matches this."""
         said = self.stack.run("preview").output
         for dataset in self.each:
-            assert re.search(rf"(Dataset|Prepare) {dataset.name} update .*{pattern}", said), said
+            assert re.search(rf"(PrimaryAssignment|Preflight) {dataset.name} update .*{pattern}", said), said
 
     def with_replicas(self, replicas: int) -> "Both":
         """The same two, from now on with so many replicas."""

@@ -1,7 +1,8 @@
 """What pulumi tells of its work while it works: the event log (`--event-log`), one JSON object a line.
 
 A *mark* names a moment of an update in words that are the same in every run, so that a test can ask for it again:
-`start create StatefulSet sessions-s0`, `end create StatefulSet sessions-s0`, `failed …`, `say Topology sessions: …`.
+`start create StatefulSet sessions-s0`, `end create StatefulSet sessions-s0`, `failed …`, `say SlotAssignment sessions:
+…`.
 """
 
 import json

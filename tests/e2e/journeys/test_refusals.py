@@ -145,7 +145,7 @@ def test_data_loss_is_accepted_with_consent_and_reported(deployment: Deployment[
     deployment.change(restart="now", allowDataLoss=True)
     # With these flags the engine passes extra arguments to the provider process, which must still report progress.
     result = deployment.stack.up("--logflow", "-v=9", "--logtostderr")
-    assert any(mark.text.startswith("say Topology") and "s0-0" in mark.text for mark in result.log.marks)
+    assert any(mark.text.startswith("say SlotAssignment") and "s0-0" in mark.text for mark in result.log.marks)
     cluster.ready()
     assert set(deployment.pod_uids().values()).isdisjoint(before.values())
     assert cluster.client.count(INSTANCE) == 0

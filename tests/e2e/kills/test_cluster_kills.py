@@ -13,14 +13,14 @@ from tests.e2e.rollouts.test_roll import MORE_MEMORY
 
 MOST_KILLS = 12
 #: What comes before the topology's turn where a shard is added.
-BEFORE = (r"end update Prepare", r"start create StatefulSet", r"end create ShardGuard")
+BEFORE = (r"end update Preflight", r"start create StatefulSet", r"end create ShardGuard")
 VICTIMS = pytest.mark.parametrize("victim", ["provider", "pulumi"])
 
 
 def killed_word_by_word(stack: Stack, victim: str) -> int:
     """Each `up` goes on from where the one before was killed, and is killed a word later; how many were."""
     kills = 0
-    while kills < MOST_KILLS and killed(stack, victim, "say Topology", kills + 1):
+    while kills < MOST_KILLS and killed(stack, victim, "say SlotAssignment", kills + 1):
         kills += 1
     return kills
 

@@ -19,8 +19,8 @@ FORMED = unattended()
 # Moments of an `up` from nothing, in their order: a mark as a pattern, and which of those that fit.
 POINTS: dict[str, tuple[str, int]] = {
     "namespace made": (r"end (create|same) Namespace", 1),
-    "before the first resource": (r"start (create|same) .*Prepare", 1),
-    "prepared": (r"end (create|same) .*Prepare", 1),
+    "before the first resource": (r"start (create|same) .*Preflight", 1),
+    "prepared": (r"end (create|same) .*Preflight", 1),
     "password made": (r"end (create|same) Password", 1),
     "first object begun": (r"start (create|same) (Service|ConfigMap|PodDisruptionBudget|NetworkPolicy)", 1),
     "some objects made": (r"end (create|same) (Service|ConfigMap|PodDisruptionBudget|NetworkPolicy)", 3),
@@ -28,12 +28,12 @@ POINTS: dict[str, tuple[str, int]] = {
     "first shard made": (r"end (create|same) StatefulSet", 1),
     "all shards made": (r"end (create|same) StatefulSet", 3),
     "guards made": (r"end (create|same) ShardGuard", 3),
-    "topology begun": (r"start (create|same) Topology", 1),
-    "topology says its 1st word": (r"say Topology", 1),
-    "topology says its 2nd word": (r"say Topology", 2),
-    "topology says its 3rd word": (r"say Topology", 3),
-    "topology says its 4th word": (r"say Topology", 4),
-    "topology made": (r"end (create|same) Topology", 1),
+    "topology begun": (r"start (create|same) SlotAssignment", 1),
+    "topology says its 1st word": (r"say SlotAssignment", 1),
+    "topology says its 2nd word": (r"say SlotAssignment", 2),
+    "topology says its 3rd word": (r"say SlotAssignment", 3),
+    "topology says its 4th word": (r"say SlotAssignment", 4),
+    "topology made": (r"end (create|same) SlotAssignment", 1),
 }
 # Before the topology has its turn, a kill leaves Kubernetes objects half made, and the next `up` goes on from there: so
 # one instance stands all of a row, each `up` killed later than the one before. Replicas would add nothing.
@@ -149,7 +149,7 @@ def test_converge_of_a_killed_pulumi_stops(sandbox: Sandbox, kube: Kube) -> None
     allow_pods(kube, sandbox.namespace, 5)
     stack = sandbox.stack(config=small())
     running = stack.start("up", "--yes", "--skip-preview")
-    running.until(_nth(r"start create Topology", 1))
+    running.until(_nth(r"start create SlotAssignment", 1))
     time.sleep(2)
     assert _providers(running)
     running.kill()

@@ -42,15 +42,15 @@ def test_changes_by_hand_are_shown_and_healed(formed: Formed, kube: Kube) -> Non
         assert probe.faults(probe.ask(kube, formed.namespace, INSTANCE), INSTANCE, 3, 1), "the change had no effect"
 
     shown = formed.stack.run("refresh", "--yes", "--skip-preview")
-    assert shown.log.refreshed() == {f"Topology {INSTANCE}"}, shown.output
-    topology = next(item for item in formed.stack.resources() if item["type"].endswith(":Topology"))
+    assert shown.log.refreshed() == {f"SlotAssignment {INSTANCE}"}, shown.output
+    topology = next(item for item in formed.stack.resources() if item["type"].endswith(":SlotAssignment"))
     assert topology["outputs"]["phase"] != "Ready"
     planned = formed.stack.run("preview")
-    assert planned.log.operations()[f"Topology {INSTANCE}"] == "update", planned.output
+    assert planned.log.operations()[f"SlotAssignment {INSTANCE}"] == "update", planned.output
 
     with formed.client.writing(INSTANCE) as record:
         healed = formed.stack.up()
-    assert healed.changes() == {f"Topology {INSTANCE}": "update"}, healed.output
+    assert healed.changes() == {f"SlotAssignment {INSTANCE}": "update"}, healed.output
     after = probe.assert_ready(kube, formed.namespace, INSTANCE)
     assert {pod: node.node_id for pod, node in after.items()} == ids
     assert probe.layout(after) == layout
@@ -62,7 +62,7 @@ def test_a_change_by_hand_is_healed_by_up_alone(formed: Formed, kube: Kube) -> N
     # `options.refresh: always` makes every `up` a reconciliation; nobody has to think of `refresh`.
     nodes = formed.sound()
     _replica_elsewhere(kube, formed.namespace, nodes)
-    assert formed.stack.up().changes() == {f"Topology {INSTANCE}": "update"}
+    assert formed.stack.up().changes() == {f"SlotAssignment {INSTANCE}": "update"}
     probe.assert_ready(kube, formed.namespace, INSTANCE)
 
 
@@ -70,7 +70,7 @@ def test_up_without_refresh_heals_too(formed: Formed, kube: Kube) -> None:
     # The topology looks at Valkey itself when it is compared, so equal inputs are not enough to skip it.
     nodes = formed.sound()
     _slots_deleted(kube, formed.namespace, nodes)
-    assert formed.stack.up("--refresh=false").changes() == {f"Topology {INSTANCE}": "update"}
+    assert formed.stack.up("--refresh=false").changes() == {f"SlotAssignment {INSTANCE}": "update"}
     probe.assert_ready(kube, formed.namespace, INSTANCE)
 
 
@@ -116,9 +116,13 @@ def test_a_shard_scaled_down_by_hand_is_put_back(formed: Formed, kube: Kube) -> 
     assert f"StatefulSet {INSTANCE}-s0 asks for 1 Pod instead of 2" in told, told
 
     shown = formed.stack.run("preview")
-    assert shown.changes() == {f"StatefulSet {INSTANCE}-s0": "update", f"Topology {INSTANCE}": "update"}, shown.output
+    assert shown.changes() == {f"StatefulSet {INSTANCE}-s0": "update", f"SlotAssignment {INSTANCE}": "update"}, (
+        shown.output
+    )
     healed = formed.stack.up()
-    assert healed.changes() == {f"StatefulSet {INSTANCE}-s0": "update", f"Topology {INSTANCE}": "update"}, healed.output
+    assert healed.changes() == {f"StatefulSet {INSTANCE}-s0": "update", f"SlotAssignment {INSTANCE}": "update"}, (
+        healed.output
+    )
     probe.assert_ready(kube, formed.namespace, INSTANCE)
     assert formed.client.lost(INSTANCE, written) == []
     # Nothing else was rolled for it.
@@ -140,7 +144,7 @@ def test_what_was_scaled_to_nothing_comes_back_without_a_refresh(formed: Formed,
         timeout_s=60,
     )
     healed = formed.stack.up("--refresh=false")
-    assert healed.changes() == {f"Topology {INSTANCE}": "update"}, healed.output
+    assert healed.changes() == {f"SlotAssignment {INSTANCE}": "update"}, healed.output
     assert f"{INSTANCE}-s1: asks for 2 Pods again, as declared; it asked for 0" in healed.output
     probe.assert_ready(kube, formed.namespace, INSTANCE)
     formed.stack.up("--expect-no-changes")
@@ -162,7 +166,7 @@ def test_a_label_taken_from_a_pod_is_put_back(formed: Formed, kube: Kube) -> Non
     assert command in told, told
 
     healed = formed.stack.up()
-    assert healed.changes() == {f"Topology {INSTANCE}": "update"}, healed.output
+    assert healed.changes() == {f"SlotAssignment {INSTANCE}": "update"}, healed.output
     after = probe.assert_ready(kube, formed.namespace, INSTANCE)
     assert {name: node.node_id for name, node in after.items()} == {name: node.node_id for name, node in nodes.items()}
     assert formed.client.lost(INSTANCE, written) == []

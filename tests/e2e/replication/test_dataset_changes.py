@@ -34,7 +34,7 @@ def test_the_role_is_handed_over_as_declared_and_once_for_each_token(both: Both)
         # They never connect anew by themselves, and would be told READONLY until their end.
         assert all(record.gap_ms < SENT_AWAY_S * 1000 for record in faithful), faithful
         # The provider of dynamic resources is told the stack's config, and so any change of it.
-        changed = {f"Dataset {dataset.name}" for dataset in both.each}
+        changed = {f"PrimaryAssignment {dataset.name}" for dataset in both.each}
         assert set(done.changes()) - {"pulumi-python default"} == changed
         assert {seen.primary.pod for seen in both.ready().values()} == {dataset.pod(1) for dataset in both.each}
 

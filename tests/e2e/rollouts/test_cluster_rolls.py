@@ -36,7 +36,7 @@ def test_roles_move_as_declared_and_come_back_after_an_incident(sandbox: Sandbox
     with client.writing(INSTANCE) as record:
         done = stack.up()
     # The provider of dynamic resources is told the stack's config, and so any change of it.
-    assert set(done.changes()) - {"pulumi-python default"} == {f"Topology {INSTANCE}"}
+    assert set(done.changes()) - {"pulumi-python default"} == {f"SlotAssignment {INSTANCE}"}
     nodes = probe.assert_ready(kube, namespace, INSTANCE)
     assert [probe.primary_of(nodes, shard).pod[-1] for shard in range(3)] == ["1", "0", "1"]
     assert client.lost(INSTANCE, record.acknowledged) == []

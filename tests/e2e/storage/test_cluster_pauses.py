@@ -33,12 +33,12 @@ def test_killed_on_the_way_down_and_on_the_way_up_it_is_finished(sandbox: Sandbo
     written += client.write(INSTANCE, 600, first=600)
 
     stack.configure({INSTANCE: {**config, "paused": True}})
-    _killed(stack, r"end update Prepare")
+    _killed(stack, r"end update Preflight")
     stack.up(timeout_s=PAUSE_S)
     assert_paused(stack, kube)
 
     stack.configure({INSTANCE: config})
-    _killed(stack, r"start update Topology")
+    _killed(stack, r"start update SlotAssignment")
     stack.up(timeout_s=PAUSE_S)
     after = probe.assert_ready(kube, namespace, INSTANCE, shards=2)
     assert (ids(after), roles(after)) == (ids(nodes), roles(nodes))

@@ -20,7 +20,7 @@ def _half_made(stack: Stack, kube: Kube) -> None:
 
 def _killed_in_topology(stack: Stack, kube: Kube) -> None:
     running = stack.start("up", "--yes", "--skip-preview")
-    running.until(lambda mark: mark.startswith("say Topology"))
+    running.until(lambda mark: mark.startswith("say SlotAssignment"))
     running.kill()
     stack.cancel()
 

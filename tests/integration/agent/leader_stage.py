@@ -164,7 +164,7 @@ class Scene:
                 self.fake.objects.pop(path, None)
 
     def prepare(self) -> None:
-        """What Prepare makes before the first Pod."""
+        """What Preflight makes before the first Pod."""
         ensure_lease(self.api, "valkey", "sessions", OWNER)
         ensure_status(self.api, "valkey", "sessions", OWNER)
 

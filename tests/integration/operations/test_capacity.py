@@ -18,8 +18,8 @@ from valkeyctl.kube.labels import declared_name
 from valkeyctl.kube.status import read_status
 from valkeyctl.operations.preview import has_more_memory
 from valkeyctl.operations.progress import ConvergeFailed
-from valkeyctl.providers.preflight import PrepareProvider
-from valkeyctl.providers.slots import TopologyProvider
+from valkeyctl.providers.preflight import PreflightProvider
+from valkeyctl.providers.slots import SlotAssignmentProvider
 
 LITTLE, MUCH = "18000000", "90000000"
 DECLARED = path_of("v1", "configmaps", "valkey", declared_name("sessions"))
@@ -46,7 +46,7 @@ def test_it_is_told_by_the_preview_refused_by_up_and_can_be_taken_back(
     before = stage.outs
     capsys.readouterr()
     news = stage.inputs(slots=MOST_TO_ONE, settings=little)
-    assert TopologyProvider().diff("id", stage.outs, news).changes
+    assert SlotAssignmentProvider().diff("id", stage.outs, news).changes
     why = r"shard 0 would need about 2\d of 18 MB of `maxmemory`, and `noeviction` refuses writes then"
     assert re.search(f"`up` will move no slot: .*{why}", capsys.readouterr().err)
     told = stage.fake.objects[DECLARED]
@@ -67,15 +67,15 @@ def test_fewer_shards_are_refused_before_anything_is_written(stage: Stage) -> No
     objects = dict(stage.fake.objects)
     olds = {**stage.inputs(), "objects": [], "settings": {"maxmemory": LITTLE}}
     with pytest.raises(Blocked, match=r"no shard was taken out: the slots don't fit .* shard 0 would need"):
-        PrepareProvider().update("id", olds, {**olds, "shards": 1.0})
+        PreflightProvider().update("id", olds, {**olds, "shards": 1.0})
     assert stage.fake.objects == objects
-    PrepareProvider().update("id", olds, {**olds, "shards": 1.0, "settings": {"maxmemory": MUCH}})
+    PreflightProvider().update("id", olds, {**olds, "shards": 1.0, "settings": {"maxmemory": MUCH}})
     # Back to as many as there were before an `up` that didn't get there, they may always go.
     stage.fake.objects[STATUS]["data"]["shards"] = "1"
-    PrepareProvider().update("id", olds, {**olds, "shards": 1.0})
+    PreflightProvider().update("id", olds, {**olds, "shards": 1.0})
     # A recreated status does not record the previous shard count.
     del stage.fake.objects[STATUS]["data"]["shards"]
-    PrepareProvider().update("id", olds, {**olds, "shards": 1.0})
+    PreflightProvider().update("id", olds, {**olds, "shards": 1.0})
 
 
 @pytest.mark.parametrize(("slots", "pods_first"), [(MOST_TO_ONE, True), (FEW_TO_ONE, False)])
@@ -93,7 +93,7 @@ def test_slots_that_need_the_memory_of_new_pods_wait_for_these_and_others_make_r
     stage.fleet.options = {"maxmemory": MUCH}
     more = {"workload_revision": "r2", "slots": slots, "settings": {"live": {"maxmemory": MUCH}}}
     capsys.readouterr()
-    TopologyProvider().diff("id", stage.outs, stage.inputs(**more))
+    SlotAssignmentProvider().diff("id", stage.outs, stage.inputs(**more))
     assert "would need" not in capsys.readouterr().err
     outs = stage.update(**more)
     assert outs["phase"] == "Ready"

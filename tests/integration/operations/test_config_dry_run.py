@@ -17,7 +17,7 @@ from tests.unit.operations.fake_dry_run_node import TrialNode, ended
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.operations.config_check import SettingRefused
-from valkeyctl.providers.preflight import PrepareProvider
+from valkeyctl.providers.preflight import PreflightProvider
 
 pytestmark = pytest.mark.core
 
@@ -59,7 +59,7 @@ def props(fake: FakeApi, line: str, settings: dict[str, str]) -> dict[str, Any]:
 
 
 def changed(fake: FakeApi, line: str, settings: dict[str, str]) -> None:
-    PrepareProvider().update("valkey/sessions", props(fake, line, BEFORE), props(fake, line, settings))
+    PreflightProvider().update("valkey/sessions", props(fake, line, BEFORE), props(fake, line, settings))
 
 
 def sets(fleet: Fleet) -> int:
@@ -127,7 +127,7 @@ def test_what_takes_a_start_is_tried_on_a_server_that_is_started(fake: FakeApi, 
     node = TrialNode(fake, real_server(line, tmp_path))
     olds, news = starting(fake), starting(fake, **{"io-threads": "1000"})
     with pytest.raises(SettingRefused, match=r"nothing was written: 'io-threads \"1000\"' argument must be between"):
-        PrepareProvider().update("valkey/sessions", olds, news)
+        PreflightProvider().update("valkey/sessions", olds, news)
     assert len(node.jobs) == 1
     assert not any("configmaps" in path or "leases" in path for path in fake.objects), "nothing was written"
 
@@ -135,7 +135,7 @@ def test_what_takes_a_start_is_tried_on_a_server_that_is_started(fake: FakeApi, 
 def test_a_new_instance_is_not_made_with_what_a_server_refuses(fake: FakeApi, tmp_path: Path) -> None:
     TrialNode(fake, real_server("9.1", tmp_path))
     with pytest.raises(SettingRefused, match="locale"):
-        PrepareProvider().create(starting(fake, live={"locale-collate": "xx_NOWHERE"}))
+        PreflightProvider().create(starting(fake, live={"locale-collate": "xx_NOWHERE"}))
     assert not any("configmaps" in path or "leases" in path for path in fake.objects), "nothing was written"
 
 
@@ -151,7 +151,7 @@ def test_a_new_instance_is_not_made_with_what_a_server_refuses(fake: FakeApi, tm
 )
 def test_a_server_is_started_only_where_something_changed(fake: FakeApi, change: dict[str, Any], jobs: int) -> None:
     node = TrialNode(fake, lambda _spec: ended(0))
-    PrepareProvider().update("valkey/sessions", starting(fake), starting(fake, **change))
+    PreflightProvider().update("valkey/sessions", starting(fake), starting(fake, **change))
     assert len(node.jobs) == jobs
 
 
@@ -159,9 +159,9 @@ def test_its_pod_runs_where_the_instance_s_do_which_is_no_reason_to_start_one(fa
     node = TrialNode(fake, lambda _spec: ended(0))
     placement = {"nodeSelector": {"disk": "ssd"}, "imagePullSecrets": [{"name": "registry"}]}
     placed = {**starting(fake), "trial_placement": placement}
-    PrepareProvider().update("valkey/sessions", starting(fake), placed)
+    PreflightProvider().update("valkey/sessions", starting(fake), placed)
     assert node.jobs == []
-    PrepareProvider().create(placed)
+    PreflightProvider().create(placed)
     (job,) = node.jobs
     assert job["spec"]["template"]["spec"].items() >= placement.items()
 
@@ -169,7 +169,7 @@ def test_its_pod_runs_where_the_instance_s_do_which_is_no_reason_to_start_one(fa
 def test_none_is_started_for_what_a_running_one_takes(fake: FakeApi, servers: Fleet) -> None:
     node = TrialNode(fake, lambda _spec: ended(0))
     version = f"{servers.line}.2"
-    PrepareProvider().update(
+    PreflightProvider().update(
         "valkey/sessions", starting(fake, version), starting(fake, version, live={**BEFORE, "hz": "50"})
     )
     assert node.jobs == []
@@ -177,7 +177,7 @@ def test_none_is_started_for_what_a_running_one_takes(fake: FakeApi, servers: Fl
 
 def test_our_own_defaults_are_tried_on_none(fake: FakeApi) -> None:
     node = TrialNode(fake, lambda _spec: ended(0))
-    PrepareProvider().create(props(fake, "9.1", BEFORE))
+    PreflightProvider().create(props(fake, "9.1", BEFORE))
     assert node.jobs == []
 
 
@@ -185,5 +185,5 @@ def test_where_no_server_can_be_started_it_is_told_and_goes_on(
     fake: FakeApi, capfd: pytest.CaptureFixture[str]
 ) -> None:
     fake.fault = lambda method, path: 403 if method == "POST" and path.endswith("/jobs") else None
-    PrepareProvider().update("valkey/sessions", starting(fake), starting(fake, **{"tcp-backlog": "100"}))
+    PreflightProvider().update("valkey/sessions", starting(fake), starting(fake, **{"tcp-backlog": "100"}))
     assert "could not be tried" in capfd.readouterr().err

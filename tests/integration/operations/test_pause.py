@@ -21,9 +21,9 @@ from valkeyctl.kube.client import connect
 from valkeyctl.kube.desired_cluster_state import DeclaredState, read_declared
 from valkeyctl.operations import pause
 from valkeyctl.operations.progress import ConvergeFailed
-from valkeyctl.providers.preflight import PrepareProvider
+from valkeyctl.providers.preflight import PreflightProvider
 from valkeyctl.providers.shard_guard import ShardGuardProvider
-from valkeyctl.providers.slots import TopologyProvider
+from valkeyctl.providers.slots import SlotAssignmentProvider
 
 __all__ = ["scene"]
 
@@ -46,9 +46,9 @@ def prepare(scene: Scene, *, paused: bool, **more: Any) -> bool:
     """What an `up` does before the StatefulSets; whether there was anything to do."""
     inputs = prepared(scene, paused=paused, **more)
     # The state says that all was done: so it is after an `up` that was killed.
-    if not PrepareProvider().diff("valkey/sessions", inputs, inputs).changes:
+    if not PreflightProvider().diff("valkey/sessions", inputs, inputs).changes:
         return False
-    PrepareProvider().update("valkey/sessions", inputs, inputs)
+    PreflightProvider().update("valkey/sessions", inputs, inputs)
     return True
 
 
@@ -179,10 +179,10 @@ def test_the_layout_that_is_told_of_a_paused_instance_is_the_one_it_has(formed: 
     scale(scene, 0)
     inputs = scene.props(persistent=True, paused=True)
     inputs["layout"] = {**inputs["layout"], "0": "0-5461", "1": "5462-10921"}
-    paused = TopologyProvider().update("id", outs, inputs).outs
+    paused = SlotAssignmentProvider().update("id", outs, inputs).outs
     assert paused is not None
     assert paused["layout"] == LAYOUT == json.loads(scene.status["layout"])
-    read = TopologyProvider().read("id", paused).outs
+    read = SlotAssignmentProvider().read("id", paused).outs
     assert read is not None
     assert read["layout"] == LAYOUT
 
@@ -194,20 +194,20 @@ def test_paused_and_back_with_the_same_members(formed: tuple[Scene, dict[str, An
     prepare(scene, paused=True)
     scale(scene, 0)
     inputs = scene.props(persistent=True, paused=True)
-    assert TopologyProvider().diff("id", outs, inputs).changes is True
-    paused = TopologyProvider().update("id", outs, inputs).outs
+    assert SlotAssignmentProvider().diff("id", outs, inputs).changes is True
+    paused = SlotAssignmentProvider().update("id", outs, inputs).outs
     assert paused is not None
     assert paused["phase"] == "Paused"
     assert paused["conditions"] == [{"type": "Paused", "status": "True", "reason": "NoPods"}]
     for key in ("layout", "primaries", "endpoints", "secret_name", "server_version"):
         assert paused[key] == outs[key]
     # A refresh finds the same, and another `up` nothing to do.
-    assert TopologyProvider().read("id", paused).outs == paused
-    assert TopologyProvider().diff("id", paused, inputs).changes is False
+    assert SlotAssignmentProvider().read("id", paused).outs == paused
+    assert SlotAssignmentProvider().diff("id", paused, inputs).changes is False
     # Pods that a refresh still saw have gone since: the outputs must not stay at what it saw.
     seen = {**paused, "phase": "Degraded", "conditions": [{"type": "Paused", "status": "False", "reason": "PodsRun"}]}
-    assert TopologyProvider().diff("id", seen, inputs).changes is True
-    assert TopologyProvider().update("id", seen, inputs).outs == paused
+    assert SlotAssignmentProvider().diff("id", seen, inputs).changes is True
+    assert SlotAssignmentProvider().update("id", seen, inputs).outs == paused
     assert not prepare(scene, paused=True)
     assert (scene.status["phase"], scene.status["formed"]) == ("Paused", "true")
     assert ("Normal", "Paused") in {(event["type"], event["reason"]) for event in scene.events()}
@@ -216,13 +216,13 @@ def test_paused_and_back_with_the_same_members(formed: tuple[Scene, dict[str, An
     assert not told_agents(scene).paused, "the agents may help from the first Pod on"
     scale(scene, 2)
     again = scene.props(persistent=True)
-    assert TopologyProvider().diff("id", paused, again).changes is True
-    back = TopologyProvider().update("id", paused, again).outs
+    assert SlotAssignmentProvider().diff("id", paused, again).changes is True
+    back = SlotAssignmentProvider().update("id", paused, again).outs
     assert back is not None
     assert back["phase"] == "Ready"
     assert scene.fleet.ids() == ids
     assert (back["layout"], back["primaries"]) == (outs["layout"], outs["primaries"])
-    assert TopologyProvider().diff("id", back, again).changes is False
+    assert SlotAssignmentProvider().diff("id", back, again).changes is False
 
 
 def test_killed_between_two_shards_the_next_one_stops_the_others(formed: tuple[Scene, dict[str, Any]]) -> None:
@@ -245,7 +245,7 @@ def test_a_shard_that_left_and_is_not_deleted_yet_keeps_no_pause_from_its_end(
     """Pulumi deletes its StatefulSet after the topology, of a scale in and of a pause: an `up` was killed before."""
     scene, outs = formed
     monkeypatch.setattr(pause, "WHOLE_S", 5.0)
-    two = TopologyProvider().update("id", outs, scene.props(persistent=True, shards=2.0)).outs
+    two = SlotAssignmentProvider().update("id", outs, scene.props(persistent=True, shards=2.0)).outs
     assert two is not None
     capsys.readouterr()
     assert prepare(scene, paused=True, shards=2.0)
@@ -253,12 +253,12 @@ def test_a_shard_that_left_and_is_not_deleted_yet_keeps_no_pause_from_its_end(
     scale(scene, 0, 0, 1)
     declared = scene.props(persistent=True, paused=True, shards=2.0, timeout_s=3.0)
     for _ in range(2):
-        paused = TopologyProvider().update("id", two, declared).outs
+        paused = SlotAssignmentProvider().update("id", two, declared).outs
         assert paused is not None
         assert paused["phase"] == "Paused"
         # Killed here once more, nothing is left to bring to rest.
         assert not prepare(scene, paused=True, shards=2.0)
-        PrepareProvider().update("valkey/sessions", {}, prepared(scene, paused=True, shards=2.0))
+        PreflightProvider().update("valkey/sessions", {}, prepared(scene, paused=True, shards=2.0))
     ShardGuardProvider().delete("id", {**declared, "shard": 2.0})
 
 
@@ -338,12 +338,12 @@ def test_made_paused_it_is_formed_when_it_comes(scene: Scene) -> None:
         scene.fake.put(f"{SETS}/sessions-s{shard}", made)
     paused = scene.create(persistent=True, paused=True)
     assert (paused["phase"], paused["layout"]) == ("Paused", LAYOUT)
-    assert TopologyProvider().read("id", paused).outs == paused
-    assert TopologyProvider().diff("id", paused, scene.props(persistent=True, paused=True)).changes is False
+    assert SlotAssignmentProvider().read("id", paused).outs == paused
+    assert SlotAssignmentProvider().diff("id", paused, scene.props(persistent=True, paused=True)).changes is False
     assert "formed" not in scene.status
     scene.publish()
     prepare(scene, paused=False)
-    formed = TopologyProvider().update("id", paused, scene.props(persistent=True)).outs
+    formed = SlotAssignmentProvider().update("id", paused, scene.props(persistent=True)).outs
     assert formed is not None
     assert (formed["phase"], formed["layout"]) == ("Ready", LAYOUT)
 
@@ -352,13 +352,13 @@ def test_pods_that_stay_are_named(formed: tuple[Scene, dict[str, Any]]) -> None:
     scene, outs = formed
     inputs = scene.props(persistent=True, paused=True, timeout_s=1.0)
     with pytest.raises(ConvergeFailed, match=r"sessions is not paused: sessions-s0-0, .* and 2 more haven't stopped"):
-        TopologyProvider().update("id", outs, inputs)
+        SlotAssignmentProvider().update("id", outs, inputs)
     assert scene.status["phase"] == "Degraded"
     assert "haven't stopped" in scene.status["failure"]
-    seen = TopologyProvider().read("id", {**outs, "paused": True}).outs
+    seen = SlotAssignmentProvider().read("id", {**outs, "paused": True}).outs
     assert seen is not None
     assert (seen["phase"], seen["conditions"][0]["reason"]) == ("Degraded", "PodsRun")
-    assert TopologyProvider().diff("id", {**outs, **inputs}, inputs).changes is True
+    assert SlotAssignmentProvider().diff("id", {**outs, **inputs}, inputs).changes is True
 
     def go() -> None:
         time.sleep(0.5)
@@ -369,7 +369,7 @@ def test_pods_that_stay_are_named(formed: tuple[Scene, dict[str, Any]]) -> None:
 
     thread = threading.Thread(target=go)
     thread.start()
-    done = TopologyProvider().update("id", outs, scene.props(persistent=True, paused=True)).outs
+    done = SlotAssignmentProvider().update("id", outs, scene.props(persistent=True, paused=True)).outs
     thread.join()
     assert done is not None
     assert done["phase"] == "Paused"
@@ -390,7 +390,7 @@ def test_an_api_server_that_does_not_answer_is_unreachable_and_not_paused(fake: 
         "phase": "Paused",
     }
     fake.fault = lambda _method, path: 500 if "statefulsets" in path else None
-    seen = TopologyProvider().read("id", known).outs
+    seen = SlotAssignmentProvider().read("id", known).outs
     assert seen is not None
     assert (seen["phase"], seen["layout"]) == ("Unreachable", LAYOUT)
     assert STATUS not in fake.objects

@@ -28,8 +28,8 @@ from valkeyctl.operations import pod_wait, rollout, update
 from valkeyctl.operations.pod_wait import make_room
 from valkeyctl.operations.progress import ConvergeFailed, ProgressReporter
 from valkeyctl.providers import preflight_steps
-from valkeyctl.providers.preflight import PrepareProvider
-from valkeyctl.providers.slots import TopologyProvider
+from valkeyctl.providers.preflight import PreflightProvider
+from valkeyctl.providers.slots import SlotAssignmentProvider
 
 PASSWORD = "very-secret-password"  # noqa: S105 - of these servers alone
 SECRET = "/api/v1/namespaces/valkey/secrets/sessions-auth"  # noqa: S105 - a path
@@ -64,16 +64,16 @@ class Stage:
             "workload_revision": GOOD,
             **more,
         }
-        checked = TopologyProvider().check(self.outs, declared)
+        checked = SlotAssignmentProvider().check(self.outs, declared)
         assert checked.failures == []
         return checked.inputs
 
     def create(self) -> None:
-        made = TopologyProvider().create(self.inputs())
+        made = SlotAssignmentProvider().create(self.inputs())
         self.outs = made.outs or {}
 
     def update(self, **more: Any) -> dict[str, Any]:
-        self.outs = TopologyProvider().update("valkey/sessions", self.outs, self.inputs(**more)).outs or {}
+        self.outs = SlotAssignmentProvider().update("valkey/sessions", self.outs, self.inputs(**more)).outs or {}
         return self.outs
 
     def done(self) -> list[str]:
@@ -141,18 +141,18 @@ def test_every_pod_is_replaced_in_order_and_no_write_is_lost(stage: Stage, capsy
 
 @pytest.mark.core
 def test_a_preview_tells_what_will_be_replaced_in_which_order(stage: Stage, capsys: pytest.CaptureFixture[str]) -> None:
-    found = TopologyProvider().diff("id", stage.outs, stage.inputs(workload_revision="r2"))
+    found = SlotAssignmentProvider().diff("id", stage.outs, stage.inputs(workload_revision="r2"))
     assert found.changes
     assert "to do: replace Pods of shard 0: s0-1, then the role moves from s0-0, then s0-0" in capsys.readouterr().err
 
 
 def test_outdated_pods_are_a_change_with_equal_inputs(stage: Stage) -> None:
-    assert TopologyProvider().diff("id", stage.outs, stage.inputs()).changes is False
+    assert SlotAssignmentProvider().diff("id", stage.outs, stage.inputs()).changes is False
     stage.sets.declare("r2")
     news = stage.inputs(workload_revision="r2")
-    assert TopologyProvider().diff("id", {**stage.outs, "workload_revision": "r2"}, news).changes is True
+    assert SlotAssignmentProvider().diff("id", {**stage.outs, "workload_revision": "r2"}, news).changes is True
     stage.update(workload_revision="r2")
-    assert TopologyProvider().diff("id", stage.outs, news).changes is False
+    assert SlotAssignmentProvider().diff("id", stage.outs, news).changes is False
 
 
 @pytest.mark.parametrize("why", [NO_IMAGE, REFUSES], ids=["no image", "a refused setting"])
@@ -327,12 +327,12 @@ def test_a_shard_that_pulumi_does_not_know_stops_running(
     else:
         stage.fake.put(f"{PODS}/sessions-{stray}", unschedulable(3, 0, "0/3 nodes are available"))
     capsys.readouterr()
-    assert TopologyProvider().diff("id", stage.outs, stage.inputs()).changes
+    assert SlotAssignmentProvider().diff("id", stage.outs, stage.inputs()).changes
     assert "to do: sessions-s3: stop its Pods; the shard isn't declared, and has left" in capsys.readouterr().err
     stage.update()
     assert stage.fake.objects[f"{SETS}/sessions-s3"]["spec"]["replicas"] == 0
     stage.fake.remove(f"{PODS}/sessions-s3-0")
-    assert not TopologyProvider().diff("id", stage.outs, stage.inputs()).changes
+    assert not SlotAssignmentProvider().diff("id", stage.outs, stage.inputs()).changes
 
 
 def test_several_shards_at_a_time_though_the_own_budget_allows_one(stage: Stage) -> None:
@@ -361,13 +361,13 @@ def test_roles_go_where_they_are_declared_and_come_back_after_an_incident(
     stage: Stage, capsys: pytest.CaptureFixture[str]
 ) -> None:
     wanted = {"primary_ordinals": {"0": 1.0, "2": 1.0}}
-    assert TopologyProvider().diff("id", stage.outs, stage.inputs(**wanted)).changes
+    assert SlotAssignmentProvider().diff("id", stage.outs, stage.inputs(**wanted)).changes
     assert "to do: s0-1: take the primary's role over from s0-0" in capsys.readouterr().err
     with Writer(stage.fleet) as writer:
         outs = stage.update(**wanted)
     assert outs["primaries"] == {"s0": "sessions-s0-1", "s1": "sessions-s1-0", "s2": "sessions-s2-1"}
     assert writer.lost() == []
-    assert TopologyProvider().diff("id", stage.outs, stage.inputs(**wanted)).changes is False
+    assert SlotAssignmentProvider().diff("id", stage.outs, stage.inputs(**wanted)).changes is False
     # An incident: the server of a declared primary dies, and the other takes over.
     stage.fake.remove(f"{PODS}/sessions-s0-1")
     outs = stage.update(**wanted)
@@ -380,8 +380,8 @@ def test_a_role_that_is_elsewhere_is_something_to_do_and_no_fault(stage: Stage) 
     fail_over(stage.fleet, Member(1, 1))
     seen = outs
     while (seen["primaries"] or {}).get("s1") != "sessions-s1-1" or seen["phase"] != "Ready":
-        seen = TopologyProvider().read("valkey/sessions", outs).outs or {}
-    assert TopologyProvider().diff("id", seen, stage.inputs(primary_ordinals={"1": 0.0})).changes is True
+        seen = SlotAssignmentProvider().read("valkey/sessions", outs).outs or {}
+    assert SlotAssignmentProvider().diff("id", seen, stage.inputs(primary_ordinals={"1": 0.0})).changes is True
 
 
 # --- roles that are spread -------------------------------------------------------------------------------------------
@@ -405,7 +405,7 @@ def crowded(stage: Stage) -> Stage:
 def test_roles_are_spread_over_zones_and_once_they_are_nothing_moves(
     crowded: Stage, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    found = TopologyProvider().diff("id", crowded.outs, crowded.inputs(**SPREAD))
+    found = SlotAssignmentProvider().diff("id", crowded.outs, crowded.inputs(**SPREAD))
     told = capsys.readouterr().err
     assert found.changes
     for shard in (1, 2):
@@ -414,7 +414,7 @@ def test_roles_are_spread_over_zones_and_once_they_are_nothing_moves(
         outs = crowded.update(**SPREAD)
     assert outs["primaries"] == {"s0": "sessions-s0-0", "s1": "sessions-s1-1", "s2": "sessions-s2-1"}
     assert writer.lost() == []
-    assert TopologyProvider().diff("id", crowded.outs, crowded.inputs(**SPREAD)).changes is False
+    assert SlotAssignmentProvider().diff("id", crowded.outs, crowded.inputs(**SPREAD)).changes is False
     before = crowded.rolled()
     assert crowded.update(**SPREAD, timeout_s=61.0)["primaries"] == outs["primaries"]
     assert len(before) == 2
@@ -426,7 +426,7 @@ def test_a_cluster_is_spread_by_the_up_that_forms_it_and_later_as_it_is_declared
     for stage in stages(fake, 3, 1, nodes=CROWDED):
         spread = stage.outs["primaries"]
         assert len({CROWDED[pod.removeprefix("sessions-")] for pod in spread.values()}) == 3
-        assert TopologyProvider().diff("id", stage.outs, stage.inputs()).changes is False
+        assert SlotAssignmentProvider().diff("id", stage.outs, stage.inputs()).changes is False
         moved, there = next((shard, pod) for shard, pod in spread.items() if pod.endswith("-1"))
         fail_over(stage.fleet, Member(int(moved[1:]), 0))
         outs = stage.update(timeout_s=61.0)
@@ -438,9 +438,9 @@ def test_roles_are_spread_again_after_an_incident(crowded: Stage, capsys: pytest
     fail_over(crowded.fleet, Member(2, 0))
     seen = outs
     while (seen["primaries"] or {}).get("s2") != "sessions-s2-0" or seen["phase"] != "Ready":
-        seen = TopologyProvider().read("valkey/sessions", outs).outs or {}
+        seen = SlotAssignmentProvider().read("valkey/sessions", outs).outs or {}
     capsys.readouterr()
-    assert TopologyProvider().diff("id", seen, crowded.inputs(**SPREAD)).changes is True
+    assert SlotAssignmentProvider().diff("id", seen, crowded.inputs(**SPREAD)).changes is True
     assert "to do: s2-1: take the primary's role over from s2-0" in capsys.readouterr().err
     assert crowded.update(**SPREAD)["primaries"] == outs["primaries"]
 
@@ -462,7 +462,7 @@ def test_a_roll_spreads_roles_only_at_its_end(crowded: Stage) -> None:
     assert ["role over" in line for line in lines[:9]] == [False, True, False] * 3, "the roll goes by what it needs"
     assert lines[9:] == [f"s{shard}-1: take the primary's role over from s{shard}-0" for shard in (1, 2)]
     again = crowded.inputs(workload_revision="r2", **SPREAD)
-    assert TopologyProvider().diff("id", crowded.outs, again).changes is False
+    assert SlotAssignmentProvider().diff("id", crowded.outs, again).changes is False
 
 
 def test_who_may_not_read_nodes_has_roles_spread_over_them_by_name(
@@ -473,7 +473,7 @@ def test_who_may_not_read_nodes_has_roles_spread_over_them_by_name(
     on = [CROWDED[pod.removeprefix("sessions-")] for pod in outs["primaries"].values()]
     assert len(set(on)) == 3
     assert "nodes may not be read (`get` on `nodes`)" in capsys.readouterr().err
-    assert TopologyProvider().diff("id", crowded.outs, crowded.inputs(**SPREAD)).changes is False
+    assert SlotAssignmentProvider().diff("id", crowded.outs, crowded.inputs(**SPREAD)).changes is False
 
 
 # --- fewer replicas --------------------------------------------------------------------------------------------------
@@ -495,22 +495,22 @@ def test_a_primary_that_is_to_go_hands_over_before_anything_shrinks(
 ) -> None:
     wide.update(primary_ordinals={"1": 2.0})
     olds, news = prepared(wide, replicas=2.0), prepared(wide, replicas=1.0)
-    assert PrepareProvider().diff("id", olds, news).changes
+    assert PreflightProvider().diff("id", olds, news).changes
     assert "to do: move the role of s1-2, a primary, to a member that stays" in capsys.readouterr().err
     with Writer(wide.fleet) as writer:
-        PrepareProvider().update("id", olds, news)
+        PreflightProvider().update("id", olds, news)
     role = str(wide.fleet.ask(Member(1, 2), "INFO", "replication"))
     assert "role:slave" in role
     assert writer.lost() == []
     # Until the StatefulSets have shrunk, it is looked at again: an `up` may have been killed between two of them.
-    assert PrepareProvider().diff("id", news, news).changes
+    assert PreflightProvider().diff("id", news, news).changes
 
 
 @pytest.mark.parametrize("lacking", ["the status", "another shard's StatefulSet"])
 def test_a_primary_that_is_to_go_hands_over_whatever_else_is_missing(wide: Stage, lacking: str) -> None:
     wide.update(primary_ordinals={"1": 2.0})
     del wide.fake.objects[STATUS if lacking == "the status" else f"{SETS}/sessions-s0"]
-    PrepareProvider().update("id", prepared(wide, replicas=2.0), prepared(wide, replicas=1.0))
+    PreflightProvider().update("id", prepared(wide, replicas=2.0), prepared(wide, replicas=1.0))
     assert "role:slave" in str(wide.fleet.ask(Member(1, 2), "INFO", "replication"))
 
 
@@ -521,7 +521,7 @@ def test_nothing_shrinks_while_the_api_server_doesn_t_tell_who_is_to_go(
     monkeypatch.setattr(preflight_steps, "WRITE_PATIENCE_S", 0.5)
     wide.fake.fault = lambda method, path: 503 if method == "GET" and "/statefulsets" in path else None
     with pytest.raises(KubeError):
-        PrepareProvider().update("id", prepared(wide, replicas=2.0), prepared(wide, replicas=1.0))
+        PreflightProvider().update("id", prepared(wide, replicas=2.0), prepared(wide, replicas=1.0))
 
 
 def test_a_primary_that_no_staying_member_can_follow_keeps_all(wide: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -534,7 +534,7 @@ def test_a_primary_that_no_staying_member_can_follow_keeps_all(wide: Stage, monk
         wide.fleet.servers[Member(1, ordinal)].freeze()
     try:
         with pytest.raises(Blocked, match="a member that stays is in sync with s1-2"):
-            PrepareProvider().update("id", prepared(wide, replicas=2.0), prepared(wide, replicas=1.0))
+            PreflightProvider().update("id", prepared(wide, replicas=2.0), prepared(wide, replicas=1.0))
     finally:
         for ordinal in (0, 1):
             wide.fleet.servers[Member(1, ordinal)].thaw()
@@ -545,29 +545,29 @@ def test_a_primary_that_no_staying_member_can_follow_keeps_all(wide: Stage, monk
 
 @pytest.mark.core
 def test_an_older_line_is_refused_at_preview_with_the_reason(stage: Stage) -> None:
-    failures = PrepareProvider().check({}, prepared(stage, version="8.1.8")).failures
+    failures = PreflightProvider().check({}, prepared(stage, version="8.1.8")).failures
     assert len(failures) == 1
     assert "Valkey 8.1.8 is declared where servers run 9.1" in failures[0].reason
     assert 'Declare `version: "9.1"`' in failures[0].reason
-    assert PrepareProvider().check({}, prepared(stage, version="9.1.1")).failures == [], "of the same line"
-    assert PrepareProvider().check({}, prepared(stage, version=None)).failures == [], "an image that tells none"
+    assert PreflightProvider().check({}, prepared(stage, version="9.1.1")).failures == [], "of the same line"
+    assert PreflightProvider().check({}, prepared(stage, version=None)).failures == [], "an image that tells none"
 
 
 def test_what_the_status_remembers_of_a_newer_line_is_asked_for(stage: Stage) -> None:
     stage.fake.objects[STATUS]["data"]["serverVersion"] = "9.1.0, 10.0.1"
-    assert PrepareProvider().check({}, prepared(stage, version="9.1.2")).failures == [], "nobody runs it any more"
+    assert PreflightProvider().check({}, prepared(stage, version="9.1.2")).failures == [], "nobody runs it any more"
 
 
 def test_an_upgrade_that_was_killed_half_way_is_not_taken_back_unasked(stage: Stage) -> None:
     """The status tells what was there when an `up` last came to its end."""
     stage.fake.objects[STATUS]["data"]["serverVersion"] = "8.1.8"
     olds, news = prepared(stage, version="9.1.2"), prepared(stage, version="8.1.8")
-    (failure,) = PrepareProvider().check(olds, news).failures
+    (failure,) = PreflightProvider().check(olds, news).failures
     assert "Valkey 8.1.8 is declared where servers run 9.1" in failure.reason
     for server in stage.fleet.servers.values():
         server.freeze()
     try:
-        assert PrepareProvider().check(olds, news).failures == [], "nobody says that any has the newer one"
+        assert PreflightProvider().check(olds, news).failures == [], "nobody says that any has the newer one"
     finally:
         for server in stage.fleet.servers.values():
             server.thaw()

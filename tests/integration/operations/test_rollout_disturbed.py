@@ -16,7 +16,7 @@ from valkeyctl.dataplane.cluster.rollout import plan_roles
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.view import View
 from valkeyctl.operations import rollout, scale_in
-from valkeyctl.providers.preflight import PrepareProvider
+from valkeyctl.providers.preflight import PreflightProvider
 
 REFUSAL = "The disruption budget sessions needs 5 healthy pods and has 5 currently"
 
@@ -101,6 +101,6 @@ def test_members_that_stay_and_came_back_empty_are_healed_before_others_go(
     wide.update(primary_ordinals={"1": 2.0})
     written = scenes.write(wide.fleet, Member(1, 2), wide.fleet.spec.layout[1])
     come_back_empty(wide, Member(1, 0), Member(1, 1))
-    PrepareProvider().update("id", prepared(wide, replicas=2.0), prepared(wide, replicas=1.0))
+    PreflightProvider().update("id", prepared(wide, replicas=2.0), prepared(wide, replicas=1.0))
     assert "role:slave" in str(wide.fleet.ask(Member(1, 2), "INFO", "replication"))
     assert scenes.read(wide.fleet, list(written)) == written

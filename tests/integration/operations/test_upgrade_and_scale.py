@@ -18,8 +18,8 @@ from valkeyctl.dataplane.plan import Done
 from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.dataplane.view import View
 from valkeyctl.operations.progress import ConvergeFailed
-from valkeyctl.providers.preflight import PrepareProvider
-from valkeyctl.providers.slots import TopologyProvider
+from valkeyctl.providers.preflight import PreflightProvider
+from valkeyctl.providers.slots import SlotAssignmentProvider
 
 NEW = "r2"
 
@@ -68,7 +68,9 @@ def test_all_are_upgraded_before_a_new_shard_takes_slots(older: Stage) -> None:
 def test_a_preview_lists_pods_before_slots_where_up_does(older: Stage, capsys: pytest.CaptureFixture[str]) -> None:
     for version, first in (("9.1.2", "replace Pods"), ("8.1.8", "move ")):
         capsys.readouterr()
-        TopologyProvider().diff("id", older.outs, older.inputs(shards=3.0, workload_revision=NEW, version=version))
+        SlotAssignmentProvider().diff(
+            "id", older.outs, older.inputs(shards=3.0, workload_revision=NEW, version=version)
+        )
         told = [line for line in capsys.readouterr().err.splitlines() if line.startswith("to do: ")]
         assert told[0].startswith(f"to do: {first}"), told
         assert sum("move 5" in line for line in told) == 1, told
@@ -113,8 +115,8 @@ def test_all_of_it_can_be_taken_back_until_somebody_else_is_upgraded(older: Stag
     scenes.run(older.fleet, replace(declare_newer(older, 3), slots_stay=True))
     older.fake.objects[STATUS]["data"]["serverVersion"] = "8.1.8, 9.1.2"
     wanted = prepared(older, version="8.1.8", shards=2.0)
-    assert PrepareProvider().check({}, wanted).failures == []
-    refused = PrepareProvider().check({}, {**wanted, "shards": 3.0}).failures
+    assert PreflightProvider().check({}, wanted).failures == []
+    refused = PreflightProvider().check({}, {**wanted, "shards": 3.0}).failures
     assert 'Declare `version: "9.1"`' in refused[0].reason
     older.fleet.spec = Spec("sessions", 2, 1, planned_layout(2), formed=True)
     older.sets.declare(GOOD)

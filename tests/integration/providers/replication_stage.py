@@ -1,4 +1,4 @@
-"""A dataset with its Pods for the resource `Dataset`: real servers, an API server in this process.
+"""A dataset with its Pods for the resource `PrimaryAssignment`: real servers, an API server in this process.
 
 There is no DNS here, so an address is a server's name.
 """
@@ -20,7 +20,7 @@ from tests.integration.operations.stateful_sets import StatefulSets
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube import discovery, endpointslices, replication
-from valkeyctl.providers.failover import DatasetProvider
+from valkeyctl.providers.failover import PrimaryAssignmentProvider
 
 PASSWORD = "very-secret-password"  # noqa: S105 - of these servers alone
 SECRET = "/api/v1/namespaces/valkey/secrets/sessions-auth"  # noqa: S105 - a path
@@ -56,22 +56,22 @@ class Stage:
             **self.more,
             **more,
         }
-        checked = DatasetProvider().check(self.outs, declared)
+        checked = PrimaryAssignmentProvider().check(self.outs, declared)
         assert checked.failures == []
         return checked.inputs
 
     def create(self, **more: Any) -> dict[str, Any]:
-        made = DatasetProvider().create(self.inputs(**more))
+        made = PrimaryAssignmentProvider().create(self.inputs(**more))
         assert made.id == "valkey/sessions"
         self.outs = made.outs or {}
         return self.outs
 
     def update(self, **more: Any) -> dict[str, Any]:
-        self.outs = DatasetProvider().update("valkey/sessions", self.outs, self.inputs(**more)).outs or {}
+        self.outs = PrimaryAssignmentProvider().update("valkey/sessions", self.outs, self.inputs(**more)).outs or {}
         return self.outs
 
     def changes(self, **more: Any) -> bool | None:
-        return DatasetProvider().diff("valkey/sessions", self.outs, self.inputs(**more)).changes
+        return PrimaryAssignmentProvider().diff("valkey/sessions", self.outs, self.inputs(**more)).changes
 
     def told(self, capsys: pytest.CaptureFixture[str], **more: Any) -> list[str]:
         """What a preview says there is to do."""

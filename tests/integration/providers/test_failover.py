@@ -1,4 +1,6 @@
-"""The resource `Dataset` end to end, but for Kubernetes and Pulumi: where only `up` decides who is the primary."""
+"""The resource `PrimaryAssignment` end to end, but for Kubernetes and Pulumi: where only `up` decides who is the
+primary.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +33,7 @@ from valkeyctl.kube.labels import INSTANCE_LABEL
 from valkeyctl.kube.replication import ReplicationObservation, look_at
 from valkeyctl.operations.progress import ConvergeFailed
 from valkeyctl.operations.replication import drift, update
-from valkeyctl.providers.failover import DatasetProvider
+from valkeyctl.providers.failover import PrimaryAssignmentProvider
 
 
 @pytest.fixture
@@ -58,7 +60,7 @@ def test_it_forms_tells_and_is_then_without_change(stage: Stage, capsys: pytest.
     told = json.loads(stage.fake.objects[DECLARED]["data"]["declared.json"])
     assert (told["architecture"], told["replicas"], told["formed"]) == ("replica", 2, True)
     assert stage.changes() is False
-    assert DatasetProvider().read("valkey/sessions", outs).outs == outs
+    assert PrimaryAssignmentProvider().read("valkey/sessions", outs).outs == outs
     assert PASSWORD not in capsys.readouterr().err
     assert PASSWORD not in json.dumps(stage.fake.objects[STATUS])
 
@@ -83,7 +85,7 @@ def test_a_machine_that_is_busy_for_a_moment_is_no_drift(stage: Stage, monkeypat
         return look_at(spec, directory, DirectDialer(Credentials()) if next(looks) else dialer, **named)
 
     monkeypatch.setattr(drift, "look_at", deaf_at_first)
-    assert DatasetProvider().read("valkey/sessions", stage.outs).outs == stage.outs
+    assert PrimaryAssignmentProvider().read("valkey/sessions", stage.outs).outs == stage.outs
     assert stage.changes() is False
 
 
@@ -288,4 +290,4 @@ def test_what_stays_wrong_is_told(stage: Stage) -> None:
         stage.update(timeout_s=2.0)
     assert "Degraded" in str(raised.value)
     assert stage.fake.objects[STATUS]["data"]["phase"] == "Degraded"
-    assert DatasetProvider().read("valkey/sessions", stage.outs).outs["phase"] == "Degraded"
+    assert PrimaryAssignmentProvider().read("valkey/sessions", stage.outs).outs["phase"] == "Degraded"

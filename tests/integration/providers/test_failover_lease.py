@@ -1,4 +1,4 @@
-"""The resource `Dataset` where agents fail over by a Lease: what `up` leaves to them, and what it waits for."""
+"""`PrimaryAssignment` with Lease failover: what `up` leaves to the agents, and what it waits for."""
 
 from __future__ import annotations
 

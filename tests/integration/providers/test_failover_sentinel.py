@@ -1,4 +1,4 @@
-"""The resource `Dataset` with real Sentinels, which decide who is the primary."""
+"""The resource `PrimaryAssignment` with real Sentinels, which decide who is the primary."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.labels import REVISION_ANNOTATION
 from valkeyctl.operations.progress import ConvergeFailed
 from valkeyctl.operations.sentinel_rollout import set_of
-from valkeyctl.providers.failover import DatasetProvider
-from valkeyctl.providers.preflight import PrepareProvider
-from valkeyctl.providers.sentinels import SentinelsProvider
+from valkeyctl.providers.failover import PrimaryAssignmentProvider
+from valkeyctl.providers.preflight import PreflightProvider
+from valkeyctl.providers.sentinels import SentinelMonitorProvider
 
 NAME = "valkey.sessions"
 TO_REPLICA: dict[str, Any] = {"architecture": "replica", "sentinel": None}
@@ -261,7 +261,7 @@ def test_sentinels_come_and_go_and_are_forgotten(stage: Stage, sentinels: Sentin
 def test_it_moves_to_replica_and_back_in_place(stage: Stage, sentinels: Sentinels) -> None:
     stage.create()
     stage.dataset.write(FIRST, "kept")
-    found = DatasetProvider().diff("id", stage.outs, stage.inputs(**TO_REPLICA))
+    found = PrimaryAssignmentProvider().diff("id", stage.outs, stage.inputs(**TO_REPLICA))
     assert (found.changes, found.replaces) == (True, [])
     outs = stage.update(**TO_REPLICA)
     assert outs["phase"] == "Ready"
@@ -372,7 +372,7 @@ def test_no_sentinel_is_evicted_where_another_is_lost_while_a_budget_refuses(
 
     stage.fake.budget = budget
     with pytest.raises(DeadlineExceeded, match="sentinel-0 must answer"):
-        SentinelsProvider().create({**set_declared(stage), "workload_revision": "r2", "timeout_s": 3.0})
+        SentinelMonitorProvider().create({**set_declared(stage), "workload_revision": "r2", "timeout_s": 3.0})
     assert refused == [f"{PODS}/sessions-sentinel-2"]
     assert refused[0] in stage.fake.objects
 
@@ -382,11 +382,11 @@ def test_the_set_waits_for_all_to_answer_and_is_started_anew_with_a_changed_pass
 ) -> None:
     stage.create()
     declared = set_declared(stage)
-    made = SentinelsProvider().create(declared)
-    assert SentinelsProvider().diff("id", made.outs or {}, declared).changes is False
+    made = SentinelMonitorProvider().create(declared)
+    assert SentinelMonitorProvider().diff("id", made.outs or {}, declared).changes is False
 
     newer = {**declared, "workload_revision": "r2"}
-    assert SentinelsProvider().diff("id", made.outs or {}, newer).changes is True
+    assert SentinelMonitorProvider().diff("id", made.outs or {}, newer).changes is True
     assert "replace Sentinels: sentinel-2, then sentinel-1, then sentinel-0\n" in capsys.readouterr().err
     # An `up` was killed when it had written the new template and replaced one. It is run again, or taken back.
     workload = stage.fake.objects[f"{SETS}/sessions-sentinel"]
@@ -397,17 +397,17 @@ def test_the_set_waits_for_all_to_answer_and_is_started_anew_with_a_changed_pass
         replaced["annotations"][REVISION_ANNOTATION] = replaced["labels"]["controller-revision-hash"] = "r2"
         if revision == "r2":
             for asked, left in ((newer, "sentinel-1, then sentinel-0"), (declared, "sentinel-2")):
-                assert SentinelsProvider().diff("id", made.outs or {}, asked).changes is True
+                assert SentinelMonitorProvider().diff("id", made.outs or {}, asked).changes is True
                 assert f"replace Sentinels: {left}\n" in capsys.readouterr().err
     replaced["annotations"][REVISION_ANNOTATION] = replaced["labels"]["controller-revision-hash"] = "r1"
 
     del stage.fake.objects[f"{PODS}/sessions-sentinel-1"]["metadata"]["labels"]["app.kubernetes.io/instance"]
-    assert SentinelsProvider().diff("id", made.outs or {}, declared).changes is True
+    assert SentinelMonitorProvider().diff("id", made.outs or {}, declared).changes is True
     assert "sessions-sentinel-1: put back app.kubernetes.io/instance=sessions" in capsys.readouterr().err
-    SentinelsProvider().update("id", made.outs or {}, declared)
-    assert SentinelsProvider().diff("id", made.outs or {}, declared).changes is False
+    SentinelMonitorProvider().update("id", made.outs or {}, declared)
+    assert SentinelMonitorProvider().diff("id", made.outs or {}, declared).changes is False
     keep_passwords(stage.fake, "changed by hand")
-    assert SentinelsProvider().diff("id", made.outs or {}, declared).changes is True
+    assert SentinelMonitorProvider().diff("id", made.outs or {}, declared).changes is True
     line = (
         "start Sentinels anew, whose password has changed in their Secret: sentinel-2, then sentinel-1, then sentinel-0"
     )
@@ -429,9 +429,9 @@ def test_sentinels_alone_keep_an_instance_from_another_language(stage: Stage, se
     assert len(sentinels.servers) == 3
     tls = {"secretName": "certificates", "members": [], "services": []}
     inputs = prepared(stage, architecture="failover", sentinels=sentinel(), tls=tls)
-    (failure,) = PrepareProvider().check({}, inputs).failures
+    (failure,) = PreflightProvider().check({}, inputs).failures
     assert "tls: its Sentinels speak no TLS, and it is declared" in failure.reason
-    assert PrepareProvider().check({}, {**inputs, "tls": None}).failures == []
+    assert PreflightProvider().check({}, {**inputs, "tls": None}).failures == []
 
 
 def test_sentinels_that_an_interrupted_up_brought_in_forget_it_before_anything_moves(

@@ -32,7 +32,7 @@ from valkeyctl.operations import drift, pod_wait
 from valkeyctl.operations.progress import ConvergeFailed
 from valkeyctl.operations.scale_in import ShardStillNeeded
 from valkeyctl.providers.shard_guard import ShardGuardProvider
-from valkeyctl.providers.slots import TopologyProvider
+from valkeyctl.providers.slots import SlotAssignmentProvider
 
 OWNER, PASSWORD = "acme/valkey/prod/sessions", "very-secret-password"
 SECRET = "/api/v1/namespaces/valkey/secrets/sessions-auth"  # noqa: S105 - a path
@@ -74,12 +74,12 @@ class Scene:
             "credentials": {"user": None, "secretName": "sessions-auth", "key": "password"},
             **more,
         }
-        checked = TopologyProvider().check({}, declared)
+        checked = SlotAssignmentProvider().check({}, declared)
         assert checked.failures == []
         return checked.inputs
 
     def create(self, **more: Any) -> dict[str, Any]:
-        made = TopologyProvider().create(self.props(**more))
+        made = SlotAssignmentProvider().create(self.props(**more))
         assert made.id == "valkey/sessions"
         assert made.outs is not None
         return made.outs
@@ -91,8 +91,8 @@ class Scene:
     def told(self, capsys: pytest.CaptureFixture[str], outs: dict[str, Any], **declared: Any) -> list[str]:
         """What a preview of another declaration says there is to do."""
         capsys.readouterr()
-        checked = TopologyProvider().check(outs, {**self.props(), **declared})
-        assert TopologyProvider().diff("valkey/sessions", outs, checked.inputs).changes is True
+        checked = SlotAssignmentProvider().check(outs, {**self.props(), **declared})
+        assert SlotAssignmentProvider().diff("valkey/sessions", outs, checked.inputs).changes is True
         return [line for line in capsys.readouterr().err.splitlines() if line.startswith("to do:")]
 
     @property
@@ -136,8 +136,8 @@ def test_it_forms_tells_and_is_then_without_change(scene: Scene, capsys: pytest.
     assert outs["secret_name"] == "sessions-auth"  # noqa: S105 - a name
     # What a drift check compares stays the same while nothing changes.
     assert all(set(condition) == {"type", "status", "reason"} for condition in outs["conditions"])
-    assert TopologyProvider().read("valkey/sessions", outs).outs == outs
-    assert TopologyProvider().diff("valkey/sessions", outs, scene.props()).changes is False
+    assert SlotAssignmentProvider().read("valkey/sessions", outs).outs == outs
+    assert SlotAssignmentProvider().diff("valkey/sessions", outs, scene.props()).changes is False
 
     status = scene.status
     assert (status["phase"], status["formed"]) == ("Ready", "true")
@@ -162,9 +162,11 @@ def test_a_machine_that_is_busy_for_a_moment_is_no_drift(scene: Scene, monkeypat
         return observe(spec, endpoints, DirectDialer(Credentials()) if next(looks) else dialer, **named)
 
     monkeypatch.setattr(drift, "observe", deaf_at_first)
-    assert TopologyProvider().read("valkey/sessions", outs).outs == outs
+    assert SlotAssignmentProvider().read("valkey/sessions", outs).outs == outs
     assert (
-        TopologyProvider().diff("valkey/sessions", outs, TopologyProvider().check(outs, scene.props()).inputs).changes
+        SlotAssignmentProvider()
+        .diff("valkey/sessions", outs, SlotAssignmentProvider().check(outs, scene.props()).inputs)
+        .changes
         is False
     )
 
@@ -178,12 +180,12 @@ def test_agents_are_told_what_is_declared_and_told_again_when_that_was_deleted(s
     assert told.spec.formed, "now that it has been Ready"
     assert (told.spec.persistent, told.spec.takeover_after_s) == (True, 60.0)
     inputs = scene.props(persistent=True, takeover_after_s=60.0)
-    assert TopologyProvider().diff("valkey/sessions", outs, inputs).changes is False
+    assert SlotAssignmentProvider().diff("valkey/sessions", outs, inputs).changes is False
     del scene.fake.objects[DECLARED]
-    assert TopologyProvider().diff("valkey/sessions", outs, inputs).changes is True
-    TopologyProvider().update("valkey/sessions", outs, inputs)
+    assert SlotAssignmentProvider().diff("valkey/sessions", outs, inputs).changes is True
+    SlotAssignmentProvider().update("valkey/sessions", outs, inputs)
     assert read_declared(connect(scene.fake.kubeconfig, None), "valkey", "sessions") == told
-    TopologyProvider().delete("valkey/sessions", outs)
+    SlotAssignmentProvider().delete("valkey/sessions", outs)
     assert DECLARED not in scene.fake.objects, "what is being destroyed is not healed"
 
 
@@ -193,12 +195,12 @@ def test_what_was_changed_by_hand_is_seen_with_equal_inputs_and_put_back(scene: 
     outs = scene.create()
     replica = Member(1, 1) if outs["primaries"]["s1"] == "sessions-s1-0" else Member(1, 0)
     scene.fleet.ask(replica, "CLUSTER", "RESET", "SOFT")
-    seen = TopologyProvider().read("valkey/sessions", outs).outs
+    seen = SlotAssignmentProvider().read("valkey/sessions", outs).outs
     assert seen is not None
     assert seen["phase"] == "Degraded"
     inputs = scene.props()
-    assert TopologyProvider().diff("valkey/sessions", seen, inputs).changes is True
-    healed = TopologyProvider().update("valkey/sessions", seen, inputs).outs
+    assert SlotAssignmentProvider().diff("valkey/sessions", seen, inputs).changes is True
+    healed = SlotAssignmentProvider().update("valkey/sessions", seen, inputs).outs
     assert healed is not None
     assert healed["phase"] == "Ready"
     assert healed["layout"] == outs["layout"]
@@ -209,8 +211,8 @@ def test_a_pod_that_lost_a_label_gets_it_back(scene: Scene) -> None:
     outs = scene.create()
     labels = scene.fake.objects[f"{PODS}/sessions-s1-1"]["metadata"]["labels"]
     del labels["app.kubernetes.io/name"]
-    assert TopologyProvider().diff("valkey/sessions", outs, scene.props()).changes is True
-    healed = TopologyProvider().update("valkey/sessions", outs, scene.props()).outs or {}
+    assert SlotAssignmentProvider().diff("valkey/sessions", outs, scene.props()).changes is True
+    healed = SlotAssignmentProvider().update("valkey/sessions", outs, scene.props()).outs or {}
     assert healed["phase"] == "Ready"
     assert "sessions-s1-1: has app.kubernetes.io/name=valkey again" in scene.status["done"]
 
@@ -226,7 +228,7 @@ def test_a_preview_tells_what_the_slots_hold_that_will_move(scene: Scene, capsys
     line = "to do: move 4096 slots: s0 5461 => 4096, s1 5461 => 4096, s2 5462 => 4096, s3 0 => 4096"
     assert scene.told(capsys, outs, shards=4.0) == [f"{line}; they hold 120 keys, less than 1 MB"]
     # Nothing of it is in what Pulumi keeps: it would change with every key.
-    assert "120" not in json.dumps(TopologyProvider().read("valkey/sessions", outs).outs)
+    assert "120" not in json.dumps(SlotAssignmentProvider().read("valkey/sessions", outs).outs)
 
     silent = [scene.fleet.servers[Member(1, ordinal)] for ordinal in (0, 1)]
     for server in silent:
@@ -280,8 +282,8 @@ def test_a_node_timeout_that_was_changed_by_hand_is_seen_and_put_back(scene: Sce
     outs = scene.create()
     scene.fleet.ask(Member(1, 1), "CONFIG", "SET", "cluster-node-timeout", "9000")
     inputs = scene.props()
-    assert TopologyProvider().diff("valkey/sessions", outs, inputs).changes is True
-    TopologyProvider().update("valkey/sessions", outs, inputs)
+    assert SlotAssignmentProvider().diff("valkey/sessions", outs, inputs).changes is True
+    SlotAssignmentProvider().update("valkey/sessions", outs, inputs)
     told = scene.fleet.ask(Member(1, 1), "CONFIG", "GET", "cluster-node-timeout")
     assert told == ["cluster-node-timeout", str(NODE_TIMEOUT_MS)]
 
@@ -293,12 +295,12 @@ def test_slots_that_nobody_serves_are_seen_again_and_again_until_they_are_put_ba
         scene.fleet.ask(member, "CLUSTER", "DELSLOTSRANGE", "100", "200", "6000", "6000")
     seen = outs
     for _ in range(2):  # A second refresh finds what the first one wrote.
-        seen = TopologyProvider().read("valkey/sessions", seen).outs or {}
+        seen = SlotAssignmentProvider().read("valkey/sessions", seen).outs or {}
         assert seen["phase"] != "Ready"
         assert seen["layout"]["s0"] == "0-99,201-5460"
     inputs = scene.props()
-    assert TopologyProvider().diff("valkey/sessions", seen, inputs).changes is True
-    healed = TopologyProvider().update("valkey/sessions", seen, inputs).outs
+    assert SlotAssignmentProvider().diff("valkey/sessions", seen, inputs).changes is True
+    healed = SlotAssignmentProvider().update("valkey/sessions", seen, inputs).outs
     assert healed is not None
     assert healed == outs
 
@@ -354,7 +356,7 @@ def test_a_shard_that_never_started_is_taken_back(scene: Scene, monkeypatch: pyt
     scene.fake.put(f"{PODS}/sessions-s3-0", stuck)
     # Something to do, so that it takes more than a look.
     scene.fleet.ask(Member(0, 0), "CONFIG", "SET", "cluster-node-timeout", 9999)
-    again = TopologyProvider().update("valkey/sessions", outs, scene.props()).outs
+    again = SlotAssignmentProvider().update("valkey/sessions", outs, scene.props()).outs
     assert again is not None
     assert [
         one["type"] for one in again["conditions"] if one["status"] != "True" and one["type"] != "PodsOutdated"
@@ -421,7 +423,7 @@ def test_guards_hold_their_shards_until_the_instance_goes(scene: Scene) -> None:
     guard = {key: value for key, value in outs.items() if key != "layout"} | {"shard": 1.0}
     with pytest.raises(ShardStillNeeded, match=r"shard s1 still holds data: s1-\d owns 5461 slots"):
         ShardGuardProvider().delete("id", guard)
-    TopologyProvider().delete("valkey/sessions", outs)
+    SlotAssignmentProvider().delete("valkey/sessions", outs)
     ShardGuardProvider().delete("id", guard)
     # A destroy that was given up half way: the next `up` takes the mark back.
     scene.create()
@@ -429,7 +431,7 @@ def test_guards_hold_their_shards_until_the_instance_goes(scene: Scene) -> None:
     with pytest.raises(ShardStillNeeded):
         ShardGuardProvider().delete("id", guard)
     # One that fails brings no topology into Pulumi's state, which could let the shards go: so they go without it.
-    TopologyProvider().delete("valkey/sessions", outs)
+    SlotAssignmentProvider().delete("valkey/sessions", outs)
     scene.fleet.stop(Member(1, 0), Member(1, 1))
     with pytest.raises(ConvergeFailed):
         scene.create(timeout_s=3.0)
@@ -443,7 +445,7 @@ def test_a_cluster_is_read_as_unreachable_when_nobody_answers(scene: Scene) -> N
         server.freeze()
     try:
         began = time.monotonic()
-        seen = TopologyProvider().read("valkey/sessions", outs)
+        seen = SlotAssignmentProvider().read("valkey/sessions", outs)
         assert time.monotonic() - began < TIMEOUT_S
     finally:
         for server in scene.fleet.servers.values():

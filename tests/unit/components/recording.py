@@ -34,7 +34,7 @@ class Registered:
 
     @property
     def kind(self) -> str:
-        """StatefulSet, Topology, …; Provider for a provider."""
+        """StatefulSet, SlotAssignment, …; Provider for a provider."""
         return "Provider" if self.type.startswith("pulumi:providers:") else self.type.split(":")[-1]
 
     @property
@@ -76,9 +76,9 @@ class _Engine(mocks.Mocks):
 
     def new_resource(self, args: mocks.MockResourceArgs) -> tuple[str, dict[str, Any]]:
         outputs = dict(args.inputs)
-        if args.typ.endswith(":Topology"):
+        if args.typ.endswith(":SlotAssignment"):
             outputs |= {"phase": "Ready", "layout": {"s0": "0-16383"}, "server_version": "9.1.2"}
-        if args.typ.endswith(":Dataset"):
+        if args.typ.endswith(":PrimaryAssignment"):
             outputs |= {"phase": "Ready", "primary": f"{args.name}-s0-0", "server_version": "9.1.2"}
         return f"{args.name}-id", outputs
 

@@ -36,13 +36,13 @@ OBJECTS = {
     "StatefulSet sessions-s2",
 }
 OURS = {
-    "Prepare sessions",
+    "Preflight sessions",
     "Password sessions-auth",
     "AgentCode sessions-agent",
     "ShardGuard sessions-s0",
     "ShardGuard sessions-s1",
     "ShardGuard sessions-s2",
-    "Topology sessions",
+    "SlotAssignment sessions",
 }
 CLAIMS = {f"PersistentVolumeClaim data-sessions-s{shard}-{ordinal}" for shard in range(3) for ordinal in range(2)}
 
@@ -89,23 +89,23 @@ def test_a_paused_one_asks_for_no_pod_and_keeps_everything_else() -> None:
         before, after = running[label].inputs["spec"], paused[label].inputs["spec"]
         assert (before["replicas"], after["replicas"]) == (2, 0)
         assert {**before, "replicas": 0} == after, "above all, no Pod counts as outdated"
-    assert paused["Prepare sessions"].inputs["paused"] is True
-    assert paused["Topology sessions"].inputs["paused"] is True
-    assert running["Topology sessions"].inputs["paused"] is False
+    assert paused["Preflight sessions"].inputs["paused"] is True
+    assert paused["SlotAssignment sessions"].inputs["paused"] is True
+    assert running["SlotAssignment sessions"].inputs["paused"] is False
     changed = {one.label for one in paused if one.inputs != running[one.label].inputs}
     assert changed == {
         "ConfigMap sessions-config",
-        "Prepare sessions",
+        "Preflight sessions",
         *(f"StatefulSet sessions-s{shard}" for shard in range(3)),
-        "Topology sessions",
+        "SlotAssignment sessions",
     }
 
 
 def test_servers_are_told_to_rest_before_the_statefulsets_are_scaled() -> None:
     seen = program(ClusterArgs(persistence=Persistence(size="1Gi"), paused=True))
-    # `Prepare` brings servers to rest, and agents would set back what the file doesn't say too.
-    assert {"Prepare sessions", "ConfigMap sessions-config"} <= seen.below("StatefulSet sessions-s0")
-    told = seen["Prepare sessions"].inputs["settings"]
+    # `Preflight` brings servers to rest, and agents would set back what the file doesn't say too.
+    assert {"Preflight sessions", "ConfigMap sessions-config"} <= seen.below("StatefulSet sessions-s0")
+    told = seen["Preflight sessions"].inputs["settings"]
     assert (told["cluster-replica-no-failover"], told["shutdown-on-sigterm"]) == ("yes", "default")
     live = seen["ConfigMap sessions-config"].inputs["data"]["live.conf"]
     assert 'cluster-replica-no-failover "yes"\n' in live
@@ -117,7 +117,7 @@ def test_without_a_log_what_is_in_memory_is_saved_before_a_pause(version: str) -
     args = ClusterArgs(
         version=version, persistence=Persistence(size="1Gi"), config={"appendonly": False, "save": ""}, paused=True
     )
-    assert program(args)["Prepare sessions"].inputs["settings"]["shutdown-on-sigterm"] == "save"
+    assert program(args)["Preflight sessions"].inputs["settings"]["shutdown-on-sigterm"] == "save"
 
 
 @pytest.mark.parametrize(
@@ -128,8 +128,8 @@ def test_without_a_log_what_is_in_memory_is_saved_before_a_pause(version: str) -
 def test_a_volume_that_nothing_is_written_to_keeps_no_data(config: dict[str, Any], *, keeps: bool) -> None:
     """So a roll that replaces the only member of a shard asks for consent."""
     seen = program(ClusterArgs(persistence=Persistence(size="1Gi"), config=config, replicas=0))
-    assert seen["Topology sessions"].inputs["persistent"] is keeps
-    assert seen["Prepare sessions"].inputs["persistent"] is keeps
+    assert seen["SlotAssignment sessions"].inputs["persistent"] is keeps
+    assert seen["Preflight sessions"].inputs["persistent"] is keeps
 
 
 @pytest.mark.parametrize("own", [False, True], ids=["our provider", "a provider of the program's own"])
@@ -172,9 +172,9 @@ def test_names_are_literal_and_every_object_says_whose_it_is() -> None:
 
 def test_prepare_looks_at_everything_that_is_written() -> None:
     seen = program(ClusterArgs(persistence=Persistence(size="1Gi")))
-    told = {f"{entry['kind']} {entry['name']}" for entry in seen["Prepare sessions"].inputs["objects"]}
+    told = {f"{entry['kind']} {entry['name']}" for entry in seen["Preflight sessions"].inputs["objects"]}
     assert told == OBJECTS | CLAIMS | {"Secret sessions-auth", "ConfigMap sessions-agent"}
-    for entry in seen["Prepare sessions"].inputs["objects"]:
+    for entry in seen["Preflight sessions"].inputs["objects"]:
         written = [r for r in seen if r.label == f"{entry['kind']} {entry['name']}"]
         assert all(resource.inputs["apiVersion"] == entry["apiVersion"] for resource in written)
 
@@ -182,9 +182,9 @@ def test_prepare_looks_at_everything_that_is_written() -> None:
 def test_a_secret_of_ones_own_is_not_ours_to_write() -> None:
     seen = program(ClusterArgs(auth=Auth(password_secret=SecretKey(name="mine", key="word"))))
     assert seen.of("Password") == []
-    assert not [entry for entry in seen["Prepare sessions"].inputs["objects"] if entry["kind"] == "Secret"]
+    assert not [entry for entry in seen["Preflight sessions"].inputs["objects"] if entry["kind"] == "Secret"]
     credentials = {"secretName": "mine", "key": "word"}
-    for label in ("Topology sessions", "ShardGuard sessions-s1"):
+    for label in ("SlotAssignment sessions", "ShardGuard sessions-s1"):
         found = seen[label].inputs["credentials"]
         assert {key: found[key] for key in credentials} == credentials
     assert seen.outputs["secretName"] == "mine"
@@ -193,8 +193,8 @@ def test_a_secret_of_ones_own_is_not_ours_to_write() -> None:
 
 def test_nothing_is_written_before_prepare() -> None:
     seen = program(ClusterArgs(persistence=Persistence(size="1Gi")))
-    for label in (OBJECTS | CLAIMS | OURS) - {"Prepare sessions"}:
-        assert "Prepare sessions" in seen.below(label), label
+    for label in (OBJECTS | CLAIMS | OURS) - {"Preflight sessions"}:
+        assert "Preflight sessions" in seen.below(label), label
 
 
 def test_what_the_program_waits_for_prepare_waits_for() -> None:
@@ -202,7 +202,7 @@ def test_what_the_program_waits_for_prepare_waits_for() -> None:
         first = Namespace("data", connection=Connection(), namespace="data", owner="acme/valkey/dev")
         return pulumi.ResourceOptions(depends_on=[first])
 
-    assert program(opts=opts)["Prepare sessions"].depends_on == {"Namespace data"}
+    assert program(opts=opts)["Preflight sessions"].depends_on == {"Namespace data"}
 
 
 def test_pods_come_last_but_for_guards_and_topology() -> None:
@@ -214,7 +214,7 @@ def test_pods_come_last_but_for_guards_and_topology() -> None:
         claims = {f"PersistentVolumeClaim data-{name}-{ordinal}" for ordinal in range(2)}
         assert seen[f"StatefulSet {name}"].depends_on >= before | claims
         assert seen[f"ShardGuard {name}"].depends_on >= {f"StatefulSet {name}"}
-        assert seen["Topology sessions"].depends_on >= {f"StatefulSet {name}", f"ShardGuard {name}"}
+        assert seen["SlotAssignment sessions"].depends_on >= {f"StatefulSet {name}", f"ShardGuard {name}"}
 
 
 def test_shards_do_not_wait_for_one_another() -> None:
@@ -224,7 +224,9 @@ def test_shards_do_not_wait_for_one_another() -> None:
 
 def test_topology_is_told_what_is_declared() -> None:
     slots = {0: "0-99", 1: "100-199", 2: "200-16383"}
-    inputs = program(ClusterArgs(replicas=2, slots=slots, timeout_s=77, namespace="data"))["Topology sessions"].inputs
+    inputs = program(ClusterArgs(replicas=2, slots=slots, timeout_s=77, namespace="data"))[
+        "SlotAssignment sessions"
+    ].inputs
     assert inputs["shards"] == 3
     assert inputs["replicas"] == 2
     assert inputs["slots"] == {"0": "0-99", "1": "100-199", "2": "200-16383"}
@@ -236,13 +238,13 @@ def test_topology_is_told_what_is_declared() -> None:
 
 def test_topology_is_told_how_slots_are_moved() -> None:
     declared = {"maxParallel": 2, "method": "keys", "pipeline": 50}
-    inputs = program(ClusterArgs.model_validate({"migration": declared}))["Topology sessions"].inputs
+    inputs = program(ClusterArgs.model_validate({"migration": declared}))["SlotAssignment sessions"].inputs
     assert inputs["migration"] == {"max_parallel": 2, "method": "keys", "pipeline": 50}
 
 
 def test_topology_is_told_which_settings_are_live_and_which_restart_servers() -> None:
     config = {"maxmemory-policy": "allkeys-lru", "tcp-backlog": "100"}
-    settings = program(ClusterArgs(config=config))["Topology sessions"].inputs["settings"]
+    settings = program(ClusterArgs(config=config))["SlotAssignment sessions"].inputs["settings"]
     assert settings["live"]["maxmemory-policy"] == "allkeys-lru"
     assert settings["restart"]["tcp-backlog"] == "100"
     assert not settings["live"].keys() & settings["restart"].keys()
@@ -263,14 +265,14 @@ def test_topology_is_told_where_roles_are_to_be(
     spread: bool,  # noqa: FBT001
     zero: bool,  # noqa: FBT001
 ) -> None:
-    inputs = program(ClusterArgs.model_validate(roles))["Topology sessions"].inputs
+    inputs = program(ClusterArgs.model_validate(roles))["SlotAssignment sessions"].inputs
     told = [inputs.get(key) for key in ("primary_ordinals", "spread_primaries", "prefer_ordinal_zero")]
     assert told == [ordinals, spread, zero]
 
 
 @pytest.mark.parametrize(("config", "told"), [({}, 5000), ({"cluster-node-timeout": "9000"}, 9000)])
 def test_topology_is_told_the_node_timeout_that_is_in_effect(config: dict[str, Any], told: int) -> None:
-    assert program(ClusterArgs(config=config))["Topology sessions"].inputs["node_timeout_ms"] == told
+    assert program(ClusterArgs(config=config))["SlotAssignment sessions"].inputs["node_timeout_ms"] == told
 
 
 @pytest.mark.parametrize(
@@ -288,7 +290,7 @@ def test_topology_is_told_the_node_timeout_that_is_in_effect(config: dict[str, A
 )
 def test_workload_revision_follows_the_pod_templates(change: dict[str, Any], differs: bool) -> None:  # noqa: FBT001
     revisions = [
-        program(ClusterArgs.model_validate(args))["Topology sessions"].inputs["workload_revision"]
+        program(ClusterArgs.model_validate(args))["SlotAssignment sessions"].inputs["workload_revision"]
         for args in ({}, change)
     ]
     assert (revisions[0] != revisions[1]) == differs
@@ -431,7 +433,7 @@ def test_a_provider_that_leads_elsewhere_is_refused() -> None:
 
     with pytest.raises(pulumi.RunError, match="name one that leads to that cluster"):
         program(None, opts)
-    assert program(ClusterArgs(connection=Connection(context="other")), opts)["Prepare sessions"]
+    assert program(ClusterArgs(connection=Connection(context="other")), opts)["Preflight sessions"]
 
 
 def test_a_provider_without_server_side_apply_is_refused() -> None:
@@ -446,11 +448,11 @@ def test_prepare_sees_whether_the_programs_provider_is_replaced() -> None:
     def opts(**more: str) -> pulumi.ResourceOptions:
         return pulumi.ResourceOptions(provider=kubernetes.Provider("mine", context="prod", **more))
 
-    mine = program(None, opts)["Prepare sessions"].inputs
+    mine = program(None, opts)["Preflight sessions"].inputs
     assert (mine["provider_id"], mine.get("cluster_identifier")) == ("mine-id", None)
-    named = program(None, lambda: opts(cluster_identifier="prod"))["Prepare sessions"].inputs
+    named = program(None, lambda: opts(cluster_identifier="prod"))["Preflight sessions"].inputs
     assert named["cluster_identifier"] == "prod"
-    ours = program()["Prepare sessions"].inputs
+    ours = program()["Preflight sessions"].inputs
     assert (ours.get("provider_id"), ours["cluster_identifier"]) == (None, "valkey")
 
 
@@ -493,7 +495,7 @@ def test_a_kubeconfig_that_is_known_only_later_stays_unknown_in_preview() -> Non
     seen = program(None, opts, preview=True)
     unknown = pulumi.runtime.rpc.UNKNOWN
     assert seen["Provider sessions-kubernetes"].inputs["kubeconfig"] == unknown
-    assert seen["Topology sessions"].inputs["kubeconfig"] == unknown
+    assert seen["SlotAssignment sessions"].inputs["kubeconfig"] == unknown
 
 
 def test_a_connection_says_more_than_the_provider() -> None:

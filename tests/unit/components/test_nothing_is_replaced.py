@@ -197,8 +197,8 @@ def test_from_replica_to_failover_and_back_nothing_is_replaced(former: str, latt
         "StatefulSet sessions-s0",
         *(f"Service sessions{suffix}" for suffix in ("", "-rw", "-ro", "-headless")),
         *(f"PersistentVolumeClaim data-sessions-s0-{ordinal}" for ordinal in range(3)),
-        "Dataset sessions",
-        "Prepare sessions",
+        "PrimaryAssignment sessions",
+        "Preflight sessions",
     }
 
 
@@ -210,7 +210,7 @@ def test_a_new_version_of_the_agent(own: bool, monkeypatch: pytest.MonkeyPatch) 
     assert list(replaced(before, after)) == []
     changed = {one.label for one in after if one.inputs != before[one.label].inputs}
     # Code, the Pods' template, and who is told that Pods are outdated: nothing else.
-    assert changed == {"AgentCode sessions-agent", "Prepare sessions", "Topology sessions"} | {
+    assert changed == {"AgentCode sessions-agent", "Preflight sessions", "SlotAssignment sessions"} | {
         f"StatefulSet sessions-s{n}" for n in range(3)
     }
 

@@ -39,7 +39,7 @@ OBJECTS = {
     "RoleBinding sessions-agent",
     "StatefulSet sessions-s0",
 }
-OURS = {"Prepare sessions", "Password sessions-auth", "AgentCode sessions-agent", "Dataset sessions"}
+OURS = {"Preflight sessions", "Password sessions-auth", "AgentCode sessions-agent", "PrimaryAssignment sessions"}
 SENTINELS = {
     f"{kind} sessions-sentinel"
     for kind in ("ConfigMap", "Service", "PodDisruptionBudget", "NetworkPolicy", "StatefulSet")
@@ -47,7 +47,7 @@ SENTINELS = {
 OURS_OF_SENTINELS = {
     "Password sessions-sentinel",
     "Password sessions-sentinel-operator",
-    "Sentinels sessions-sentinel",
+    "SentinelMonitor sessions-sentinel",
 }
 
 
@@ -83,13 +83,13 @@ def test_what_a_failover_is_made_of() -> None:
 @pytest.mark.parametrize("program", [replica, failover])
 def test_prepare_looks_at_everything_that_is_written(program: Any) -> None:
     seen = program(persistence=Persistence(size="1Gi"))
-    told = {f"{entry['kind']} {entry['name']}" for entry in seen["Prepare sessions"].inputs["objects"]}
+    told = {f"{entry['kind']} {entry['name']}" for entry in seen["Preflight sessions"].inputs["objects"]}
     written = {one.label for one in seen if one.type.startswith("kubernetes:")}
     secrets = {"Secret sessions-auth"} | ({"Secret sessions-sentinel"} if program is failover else set())
     assert told == written | secrets | {"ConfigMap sessions-agent"}
     for one in seen:
         if one.type.startswith("kubernetes:"):
-            assert "Prepare sessions" in seen.below(one.label), one.label
+            assert "Preflight sessions" in seen.below(one.label), one.label
             assert one.inputs["metadata"]["annotations"]["valkeyctl/owner"] == "acme/valkey/dev/sessions"
             assert one.inputs["metadata"]["annotations"]["pulumi.com/patchForce"] == "true"
 
@@ -127,13 +127,13 @@ def test_no_cluster_bus_anywhere() -> None:
 
 def test_the_order() -> None:
     seen = failover(persistence=Persistence(size="1Gi"))
-    workload, dataset = seen["StatefulSet sessions-s0"], seen["Dataset sessions"]
+    workload, dataset = seen["StatefulSet sessions-s0"], seen["PrimaryAssignment sessions"]
     claims = {f"PersistentVolumeClaim data-sessions-s0-{ordinal}" for ordinal in range(3)}
     assert workload.depends_on >= (OBJECTS - {"StatefulSet sessions-s0"}) | claims | {"AgentCode sessions-agent"}
     # Servers and Sentinels start at the same time; what makes them one waits for both.
     assert "StatefulSet sessions-sentinel" in workload.depends_on
-    assert "Sentinels sessions-sentinel" not in seen.below("StatefulSet sessions-s0")
-    assert dataset.depends_on >= {"StatefulSet sessions-s0", "Sentinels sessions-sentinel"}
+    assert "SentinelMonitor sessions-sentinel" not in seen.below("StatefulSet sessions-s0")
+    assert dataset.depends_on >= {"StatefulSet sessions-s0", "SentinelMonitor sessions-sentinel"}
     before = SENTINELS - {"StatefulSet sessions-sentinel"} | {"Password sessions-sentinel-operator"}
     assert seen["StatefulSet sessions-sentinel"].depends_on >= before
     assert "Password sessions-sentinel" in seen.below("Password sessions-sentinel-operator")
@@ -145,7 +145,7 @@ def test_what_the_dataset_is_told() -> None:
         primary=1,
         sentinel=Sentinel(replicas=5, quorum=4, down_after_ms=2000, failover_timeout_ms=9000, parallel_syncs=2),
         namespace="data",
-    )["Dataset sessions"].inputs
+    )["PrimaryAssignment sessions"].inputs
     assert (told["architecture"], told["replicas"], told["primary_ordinal"]) == ("failover", 1, 1)
     assert "automatic_failover_s" not in told
     sentinel = told["sentinel"]
@@ -165,14 +165,14 @@ def test_a_namespace_that_is_known_later() -> None:
     def run() -> dict[str, pulumi.Output[Any]]:
         return dict(ValkeyFailover("sessions", FailoverArgs(namespace=pulumi.Output.from_input("later"))).summary)
 
-    sentinel = record(run)["Dataset sessions"].inputs["sentinel"]
+    sentinel = record(run)["PrimaryAssignment sessions"].inputs["sentinel"]
     assert sentinel["name"] == "later.sessions"
     assert sentinel["hosts"][0] == "sessions-sentinel-0.sessions-sentinel.later.svc:26379"
 
 
 @pytest.mark.parametrize(("handover", "to"), [({"to": 1, "token": "today"}, "1"), ({"token": "today"}, "any")])
 def test_handover_is_told_as_text(handover: dict[str, Any], to: str) -> None:
-    told = replica(handover=Handover(**handover))["Dataset sessions"].inputs
+    told = replica(handover=Handover(**handover))["PrimaryAssignment sessions"].inputs
     assert told["handover"] == {"to": to, "token": "today"}
 
 
@@ -191,7 +191,7 @@ def test_automatic_failover(args: dict[str, Any], lease_s: str | None, told: int
     for container, kind in (("agent", "initContainers"), ("server", "containers")):
         assert environment(seen, container, kind)["VALKEY_ARCHITECTURE"] == "replica"
         assert environment(seen, container, kind).get("VALKEY_AUTOMATIC_FAILOVER") == lease_s
-    assert seen["Dataset sessions"].inputs.get("automatic_failover_s") == told
+    assert seen["PrimaryAssignment sessions"].inputs.get("automatic_failover_s") == told
 
 
 @pytest.mark.parametrize(
@@ -253,14 +253,14 @@ def test_every_server_hands_over_before_it_stops(version: str) -> None:
 )
 def test_how_a_server_stops_that_is_to_rest(config: dict[str, Any], how: str) -> None:
     seen = replica(paused=True, persistence=Persistence(size="1Gi"), config=config)
-    assert seen["Prepare sessions"].inputs["settings"]["shutdown-on-sigterm"] == how
+    assert seen["Preflight sessions"].inputs["settings"]["shutdown-on-sigterm"] == how
     assert seen["StatefulSet sessions-s0"].inputs["spec"]["replicas"] == 0
 
 
 def test_sentinels_rest_with_their_instance() -> None:
     seen = failover(paused=True, persistence=Persistence(size="1Gi"))
     assert seen["StatefulSet sessions-sentinel"].inputs["spec"]["replicas"] == 0
-    assert seen["Sentinels sessions-sentinel"].inputs["paused"] is True
+    assert seen["SentinelMonitor sessions-sentinel"].inputs["paused"] is True
 
 
 def test_sentinels_have_small_volumes_where_servers_have_volumes() -> None:
@@ -275,7 +275,7 @@ def test_sentinels_have_small_volumes_where_servers_have_volumes() -> None:
 def test_sentinels_that_are_there_are_referred_to_and_not_made() -> None:
     seen = failover(sentinel=Sentinel(reference=SentinelReference(name="shared", replicas=5), quorum=3))
     assert {one.label for one in seen} == OBJECTS | OURS | {"Failover sessions", "Provider sessions-kubernetes"}
-    sentinel = seen["Dataset sessions"].inputs["sentinel"]
+    sentinel = seen["PrimaryAssignment sessions"].inputs["sentinel"]
     assert (sentinel["set"], sentinel["replicas"], sentinel["own"]) == ("shared-sentinel", 5, False)
     assert sentinel["credentials"]["secretName"] == "shared-sentinel"
     assert sentinel["name"] == "valkey.sessions"
@@ -283,7 +283,7 @@ def test_sentinels_that_are_there_are_referred_to_and_not_made() -> None:
 
 
 def test_its_sentinels_have_as_much_time_as_it_has() -> None:
-    assert failover(timeout_s=1800)["Sentinels sessions-sentinel"].inputs["timeout_s"] == 1800
+    assert failover(timeout_s=1800)["SentinelMonitor sessions-sentinel"].inputs["timeout_s"] == 1800
 
 
 def test_pods_stay_outside_of_service_meshes() -> None:
@@ -301,7 +301,7 @@ def test_pods_stay_outside_of_service_meshes() -> None:
 def test_its_certificate_need_not_speak_for_sentinels_of_others() -> None:
     def services(sentinel: Sentinel) -> list[str]:
         seen = failover(sentinel=sentinel, tls=Tls(secret_name="certificates"))  # noqa: S106 - a name
-        return seen["Prepare sessions"].inputs["tls"]["services"]
+        return seen["Preflight sessions"].inputs["tls"]["services"]
 
     assert "sessions-sentinel" in services(Sentinel())
     assert not [name for name in services(Sentinel(reference=SentinelReference(name="shared"))) if "shared" in name]
@@ -326,10 +326,10 @@ def test_who_refers_to_sentinels_of_another_instance_comes_after_them() -> None:
         assert list(made) == list(instances)
 
     seen = record(run)
-    assert "Sentinels orders-sentinel" in seen.below("Prepare carts")
-    assert "Dataset orders" not in seen.below("Prepare carts"), "it needn't wait for the data"
+    assert "SentinelMonitor orders-sentinel" in seen.below("Preflight carts")
+    assert "PrimaryAssignment orders" not in seen.below("Preflight carts"), "it needn't wait for the data"
     for name in ("cache", "orders", "others"):
-        assert not [label for label in seen.below(f"Prepare {name}") if "sentinel" in label]
+        assert not [label for label in seen.below(f"Preflight {name}") if "sentinel" in label]
 
 
 def test_a_set_of_sentinels_by_itself() -> None:
@@ -347,10 +347,10 @@ def test_a_set_of_sentinels_by_itself() -> None:
     workload = seen["StatefulSet shared-sentinel"].inputs["spec"]
     assert workload["replicas"] == 5
     assert workload["template"]["spec"]["containers"][0]["image"] == "valkey/valkey:8.1.8"
-    told = {f"{entry['kind']} {entry['name']}" for entry in seen["Prepare shared-sentinel"].inputs["objects"]}
+    told = {f"{entry['kind']} {entry['name']}" for entry in seen["Preflight shared-sentinel"].inputs["objects"]}
     written = {one.label for one in seen if one.type.startswith("kubernetes:")}
     assert told == written | {"Secret shared-sentinel"}
-    assert all("Prepare shared-sentinel" in seen.below(label) for label in written)
+    assert all("Preflight shared-sentinel" in seen.below(label) for label in written)
 
 
 @pytest.mark.parametrize(("image", "warned"), [("valkey/valkey:9.1.0-alpine", True), ("valkey/valkey:9.1.2", False)])
@@ -425,4 +425,4 @@ def test_names_that_cannot_be(name: str) -> None:
 def test_a_long_name_with_sentinels_of_others() -> None:
     settings = Sentinel(reference=SentinelReference(name="shared"))
     seen = record(lambda: dict(ValkeyFailover("a" * 47, FailoverArgs(sentinel=settings)).summary))
-    assert seen.of("Dataset")[0].name == "a" * 47
+    assert seen.of("PrimaryAssignment")[0].name == "a" * 47

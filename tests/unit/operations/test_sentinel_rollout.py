@@ -67,7 +67,9 @@ def test_a_set_that_monitors_nothing_yet_is_rolled_all_the_same() -> None:
 
 
 def test_sentinels_that_are_new_need_not_know_a_name_yet() -> None:
-    """Its `Dataset` tells them, and comes after them. So it is for good with a name that only some of them monitor."""
+    """Its `PrimaryAssignment` tells them, and comes after them. So it is for good with a name that only some of them
+    monitor.
+    """
     five = (*THREE, sentinel(3), sentinel(4))
     states = {one: PodState(one, outdated=one in THREE) for one in five}
     heard = {**told(), sentinel(3): Names(), sentinel(4): Names()}
@@ -86,7 +88,7 @@ def test_sentinels_that_are_gone_and_still_counted_keep_nobody_waiting() -> None
 
 
 def test_sentinels_that_nobody_tells_again_are_waited_for_only_so_long() -> None:
-    """As with agents that don't heal: the `Dataset` tells all of them at the end."""
+    """As with agents that don't heal: the `PrimaryAssignment` tells all of them at the end."""
     forgot = told(s2=Names())
     assert plan_roll(THREE, pods(S0, S1), forgot) == Await("sentinel-2 must monitor a.orders again before")
     assert names_amiss(forgot) == dict.fromkeys(("a.orders", "b.carts"), "not all Sentinels monitor it")

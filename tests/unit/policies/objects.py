@@ -26,7 +26,7 @@ API = {
 }
 MEMORY = {"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"memory": "1Gi"}}
 STACK = Resource("urn:pulumi:prod::team::pulumi:pulumi:Stack::team-prod", "pulumi:pulumi:Stack", "team-prod", {})
-TOPOLOGY = "pulumi-python:dynamic/valkey:Topology"
+SLOT_ASSIGNMENT = "pulumi-python:dynamic/valkey:SlotAssignment"
 
 
 def resource(kind: str, name: str, props: Mapping[str, Any] | None = None, **options: Any) -> Resource:
@@ -166,8 +166,8 @@ def sentinels(count: float, monitor: str = "sentinel monitor cache cache-0 6379 
 
 
 def topology(layout: Mapping[str, str] | Any, **more: Any) -> Resource:
-    urn = f"urn:pulumi:prod::team::valkey:index:Cluster${TOPOLOGY}::cache"
-    return Resource(urn, TOPOLOGY, "cache", {"layout": layout, **more})
+    urn = f"urn:pulumi:prod::team::valkey:index:Cluster${SLOT_ASSIGNMENT}::cache"
+    return Resource(urn, SLOT_ASSIGNMENT, "cache", {"layout": layout, **more})
 
 
 PLAIN = {"app": "cache"}

@@ -93,7 +93,7 @@ def test_bad_case_passes_when_only_metadata_is_known(rule: str, case: str) -> No
             protect=True,
         )
         for one in BAD[rule][case].resources
-        if one.is_kubernetes or one.type == objects.TOPOLOGY
+        if one.is_kubernetes or one.type == objects.SLOT_ASSIGNMENT
     ]
     details = [violation.detail for violation in run_rule(rule, Case(resources, params=BAD[rule][case].params))]
     # Violations in labels and annotations are still expected.

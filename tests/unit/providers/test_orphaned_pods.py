@@ -9,7 +9,7 @@ from tests.unit.kube.pod_builders import PODS, SETS, let_go, pod, workload
 from tests.unit.kube.test_objects import owned
 from tests.unit.providers.test_providers import OWNER, STATUS, props
 from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, SENTINEL_NAME
-from valkeyctl.providers.preflight import PrepareProvider
+from valkeyctl.providers.preflight import PreflightProvider
 
 SENTINELS = "sessions-sentinel"
 
@@ -33,7 +33,7 @@ def orphan_sentinels(fake: FakeApi) -> None:
 
 
 def refusals(olds: dict[str, Any], news: dict[str, Any]) -> str:
-    return " ".join(failure.reason for failure in PrepareProvider().check(olds, news).failures)
+    return " ".join(failure.reason for failure in PreflightProvider().check(olds, news).failures)
 
 
 def pods(fake: FakeApi) -> list[str]:
@@ -86,7 +86,7 @@ def test_others_are_no_orphans(fake: FakeApi) -> None:
     orphan_sentinels(fake)
     assert refusals(declared(fake, 4), declared(fake, 1)) == ""
     before = pods(fake)
-    PrepareProvider().delete("id", declared(fake, 1))
+    PreflightProvider().delete("id", declared(fake, 1))
     assert pods(fake) == before
 
 
@@ -94,19 +94,19 @@ def test_they_go_with_the_instance(fake: FakeApi) -> None:
     fake.put(STATUS, owned(OWNER))
     orphan_shard(fake)
     orphan_sentinels(fake)
-    PrepareProvider().delete("id", declared(fake, sentinels=5))
+    PreflightProvider().delete("id", declared(fake, sentinels=5))
     assert pods(fake) == []
 
 
 def test_those_of_a_set_of_sentinels_by_itself_go_with_that(fake: FakeApi) -> None:
     orphan_shard(fake)
     orphan_sentinels(fake)
-    PrepareProvider().delete("id", declared(fake, 0, sentinels=5, instance=SENTINELS, architecture="sentinel"))
+    PreflightProvider().delete("id", declared(fake, 0, sentinels=5, instance=SENTINELS, architecture="sentinel"))
     assert pods(fake) == ["sessions-s1-0", "sessions-s1-1"]
 
 
 def test_they_stay_where_the_instance_is_another_stacks_by_now(fake: FakeApi) -> None:
     fake.put(STATUS, owned("acme/valkey/other/sessions"))
     orphan_shard(fake)
-    PrepareProvider().delete("id", declared(fake))
+    PreflightProvider().delete("id", declared(fake))
     assert pods(fake) == ["sessions-s1-0", "sessions-s1-1"]

@@ -22,13 +22,13 @@ PACKAGES = ("components", "valkeyctl")
 #: Type token -> import path of the provider class.
 PROVIDERS = {
     "pulumi-python:dynamic/valkey:AgentCode": "valkeyctl.providers.agent_bundle.AgentCodeProvider",
-    "pulumi-python:dynamic/valkey:Dataset": "valkeyctl.providers.failover.DatasetProvider",
+    "pulumi-python:dynamic/valkey:PrimaryAssignment": "valkeyctl.providers.failover.PrimaryAssignmentProvider",
     "pulumi-python:dynamic/valkey:Namespace": "valkeyctl.providers.namespace.NamespaceProvider",
     "pulumi-python:dynamic/valkey:Password": "valkeyctl.providers.password.PasswordProvider",
-    "pulumi-python:dynamic/valkey:Prepare": "valkeyctl.providers.preflight.PrepareProvider",
-    "pulumi-python:dynamic/valkey:Sentinels": "valkeyctl.providers.sentinels.SentinelsProvider",
+    "pulumi-python:dynamic/valkey:Preflight": "valkeyctl.providers.preflight.PreflightProvider",
+    "pulumi-python:dynamic/valkey:SentinelMonitor": "valkeyctl.providers.sentinels.SentinelMonitorProvider",
     "pulumi-python:dynamic/valkey:ShardGuard": "valkeyctl.providers.shard_guard.ShardGuardProvider",
-    "pulumi-python:dynamic/valkey:Topology": "valkeyctl.providers.slots.TopologyProvider",
+    "pulumi-python:dynamic/valkey:SlotAssignment": "valkeyctl.providers.slots.SlotAssignmentProvider",
 }
 #: Base classes, which are never stored in state.
 BASE_CLASSES = {"valkeyctl.providers.base.Provider"}

@@ -21,13 +21,13 @@ from valkeyctl.operations.teardown import REMEMBERED_ANNOTATION
 from valkeyctl.providers import failover, slots
 from valkeyctl.providers.agent_bundle import AgentCodeProvider
 from valkeyctl.providers.base import Provider
-from valkeyctl.providers.failover import DatasetProvider
+from valkeyctl.providers.failover import PrimaryAssignmentProvider
 from valkeyctl.providers.namespace import NamespaceProvider
 from valkeyctl.providers.password import PasswordProvider
-from valkeyctl.providers.preflight import PrepareProvider
-from valkeyctl.providers.sentinels import SentinelsProvider
+from valkeyctl.providers.preflight import PreflightProvider
+from valkeyctl.providers.sentinels import SentinelMonitorProvider
 from valkeyctl.providers.shard_guard import ShardGuardProvider
-from valkeyctl.providers.slots import TopologyProvider
+from valkeyctl.providers.slots import SlotAssignmentProvider
 
 OWNER, OTHER = "acme/valkey/prod/sessions", "acme/valkey/dev/sessions"
 NAMESPACE = "/api/v1/namespaces/valkey"
@@ -36,14 +36,14 @@ STATUS = f"{NAMESPACE}/configmaps/sessions-status"
 FOR_AGENTS = f"{NAMESPACE}/configmaps/sessions-declared"
 LEASE = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions"
 PROVIDERS: list[type[Provider]] = [
-    PrepareProvider,
+    PreflightProvider,
     NamespaceProvider,
     PasswordProvider,
     ShardGuardProvider,
-    TopologyProvider,
+    SlotAssignmentProvider,
     AgentCodeProvider,
-    DatasetProvider,
-    SentinelsProvider,
+    PrimaryAssignmentProvider,
+    SentinelMonitorProvider,
 ]
 
 
@@ -68,7 +68,7 @@ def test_a_provider_is_pickled_by_reference_to_a_permanent_path(provider: type[P
     assert vars(provider()) == {}
 
 
-# --- Prepare ---------------------------------------------------------------------------------------------------------
+# --- Preflight --------------------------------------------------------------------------------------------------------
 
 OBJECTS = [
     {"apiVersion": "v1", "kind": "Secret", "name": "sessions-auth"},
@@ -78,48 +78,48 @@ OBJECTS = [
 
 def test_prepare_refuses_at_preview_and_again_before_the_first_write(fake: FakeApi) -> None:
     news = props(fake, objects=OBJECTS)
-    assert PrepareProvider().check({}, news).failures == []
+    assert PreflightProvider().check({}, news).failures == []
     fake.put(SECRET, owned(OTHER))
-    failures = PrepareProvider().check({}, news).failures
+    failures = PreflightProvider().check({}, news).failures
     assert len(failures) == 1
     assert f"Secret sessions-auth of {OTHER}" in failures[0].reason
     with pytest.raises(OwnedByOthers):
-        PrepareProvider().create(news)
+        PreflightProvider().create(news)
     assert {method for method, _ in fake.seen} == {"GET"}
 
 
 @pytest.mark.parametrize("path", [STATUS, "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions"])
 def test_prepare_refuses_what_the_lifecycle_itself_would_write(fake: FakeApi, path: str) -> None:
     fake.put(path, {})
-    assert len(PrepareProvider().check({}, props(fake, objects=[])).failures) == 1
+    assert len(PreflightProvider().check({}, props(fake, objects=[])).failures) == 1
 
 
 def test_prepare_lets_a_renamed_stack_have_its_own_until_all_is_renamed(fake: FakeApi) -> None:
     fake.put(SECRET, owned(OTHER))
     olds = props(fake, objects=OBJECTS, owner=OTHER)
-    renamed = PrepareProvider().check(olds, props(fake, objects=OBJECTS))
+    renamed = PreflightProvider().check(olds, props(fake, objects=OBJECTS))
     assert renamed.failures == []
     # The `up` failed half way: the next one still knows the former name.
-    assert PrepareProvider().check(renamed.inputs, props(fake, objects=OBJECTS)).failures == []
-    assert PrepareProvider().create(renamed.inputs).id == "valkey/sessions"
+    assert PreflightProvider().check(renamed.inputs, props(fake, objects=OBJECTS)).failures == []
+    assert PreflightProvider().create(renamed.inputs).id == "valkey/sessions"
 
 
 def test_an_instance_is_not_left_behind_in_another_kubernetes_cluster(fake: FakeApi) -> None:
     news, former = props(fake, objects=OBJECTS), FakeApi()
     try:
         before = props(former, objects=OBJECTS)
-        assert PrepareProvider().check(before, news).failures == [], "nothing is there either"
+        assert PreflightProvider().check(before, news).failures == [], "nothing is there either"
         former.put(SECRET, owned(OWNER))
-        (failure,) = PrepareProvider().check(before, news).failures
+        (failure,) = PreflightProvider().check(before, news).failures
         assert "kubernetes.kubeconfig" in failure.reason
         assert "make a new stack" in failure.reason
     finally:
         former.close()
-    assert len(PrepareProvider().check(before, news).failures) == 1, "it doesn't answer, and may have it still"
+    assert len(PreflightProvider().check(before, news).failures) == 1, "it doesn't answer, and may have it still"
     renewed = {**news, "kubeconfig": f"{fake.kubeconfig}\n# another token"}
-    assert PrepareProvider().check(renewed, news).failures == [], "everything was deleted by hand"
+    assert PreflightProvider().check(renewed, news).failures == [], "everything was deleted by hand"
     fake.put(SECRET, owned(OWNER))
-    assert PrepareProvider().check(before, news).failures == [], "it is there"
+    assert PreflightProvider().check(before, news).failures == [], "it is there"
 
 
 CLAIM = f"{NAMESPACE}/persistentvolumeclaims/data-sessions-s0-0"
@@ -151,21 +151,21 @@ def test_storage_of_a_first_up_that_failed_is_corrected_once_what_it_made_is_gon
     fake.put(STATUS, made(THEN, data={"phase": "Degraded"}))
     fake.put(SET, made(AFTER))
     fake.put(CLAIM, made(THEN))
-    (failure,) = PrepareProvider().check(olds, news).failures
+    (failure,) = PreflightProvider().check(olds, news).failures
     assert "`kubectl -n valkey delete sts/sessions-s0 pvc/data-sessions-s0-0`" in failure.reason
     assert "never Ready" in failure.reason
     fake.remove(SET)
     fake.remove(CLAIM)
-    assert PrepareProvider().check(olds, news).failures == []
+    assert PreflightProvider().check(olds, news).failures == []
 
 
 def test_claims_that_an_earlier_instance_left_are_never_to_be_deleted(fake: FakeApi) -> None:
     olds, news = props(fake, **stored("fast")), props(fake, **stored("standard"))
     fake.put(STATUS, made(THEN, data={"phase": "Degraded"}))
     fake.put(CLAIM, made(BEFORE))
-    assert PrepareProvider().check(olds, news).failures == []
+    assert PreflightProvider().check(olds, news).failures == []
     fake.put(SET, made(AFTER))
-    (failure,) = PrepareProvider().check(olds, news).failures
+    (failure,) = PreflightProvider().check(olds, news).failures
     assert "delete sts/sessions-s0`" in failure.reason
 
 
@@ -178,7 +178,7 @@ def test_storage_that_may_have_data_stays_as_it_is(fake: FakeApi, status: dict[s
     if status is not None:
         fake.put(STATUS, status)
     fake.put(SET, made(workload))
-    (failure,) = PrepareProvider().check(props(fake, **stored("fast")), props(fake, **stored("standard"))).failures
+    (failure,) = PreflightProvider().check(props(fake, **stored("fast")), props(fake, **stored("standard"))).failures
     assert "the class standard is declared where the volumes are of the class fast" in failure.reason
     assert "delete" not in failure.reason
 
@@ -186,7 +186,7 @@ def test_storage_that_may_have_data_stays_as_it_is(fake: FakeApi, status: dict[s
 def test_prepare_waits_with_what_is_unknown_at_preview(fake: FakeApi) -> None:
     fake.put(SECRET, {})
     news = props(fake, objects=OBJECTS)
-    assert PrepareProvider().check({}, {**news, "kubeconfig": rpc.UNKNOWN}).failures == []
+    assert PreflightProvider().check({}, {**news, "kubeconfig": rpc.UNKNOWN}).failures == []
     assert fake.seen == []
 
 
@@ -208,22 +208,22 @@ def test_what_is_known_only_later_ends_no_preview(fake: FakeApi) -> None:
 def test_prepare_against_an_unreachable_cluster_says_so(fake: FakeApi) -> None:
     news = props(fake, objects=OBJECTS)
     fake.close()
-    failures = PrepareProvider().check({}, news).failures
+    failures = PreflightProvider().check({}, news).failures
     assert "cannot be reached" in failures[0].reason
 
 
 def test_prepare_makes_what_agents_write_into_and_may_not_make(fake: FakeApi) -> None:
     news = props(fake, objects=OBJECTS)
-    PrepareProvider().create(news)
+    PreflightProvider().create(news)
     assert fake.objects[STATUS].get("data") == {}
     assert fake.objects[FOR_AGENTS].get("data") == {}
     assert not fake.objects[LEASE]["spec"]["holderIdentity"]
     owners = {fake.objects[path]["metadata"]["annotations"]["valkeyctl/owner"] for path in (STATUS, FOR_AGENTS, LEASE)}
     assert owners == {OWNER}
     fake.objects[STATUS]["data"] = {"phase": "Ready"}
-    PrepareProvider().update("valkey/sessions", news, news)
+    PreflightProvider().update("valkey/sessions", news, news)
     assert fake.objects[STATUS]["data"] == {"phase": "Ready"}, "what is there stays"
-    PrepareProvider().delete("valkey/sessions", news)
+    PreflightProvider().delete("valkey/sessions", news)
     assert not {STATUS, FOR_AGENTS, LEASE} & set(fake.objects)
 
 
@@ -243,9 +243,9 @@ def test_prepare_waits_for_what_is_still_being_deleted(fake: FakeApi, change: st
     fake.fault = gone_at_last
     news = props(fake, objects=OBJECTS)
     if change == "create":
-        PrepareProvider().create(news)
+        PreflightProvider().create(news)
     else:
-        PrepareProvider().update("valkey/sessions", news, news)
+        PreflightProvider().update("valkey/sessions", news, news)
     assert SECRET not in fake.objects
 
 
@@ -261,14 +261,14 @@ def test_without_pulumis_state_its_former_name_lets_go_of_all_fields(fake: FakeA
     workload["metadata"]["managedFields"] = [former, *others]
     fake.put(SET, workload)
     news = props(fake, objects=OBJECTS)
-    PrepareProvider().update("valkey/sessions", news, news)
+    PreflightProvider().update("valkey/sessions", news, news)
     assert fake.objects[SET]["metadata"]["managedFields"] == [former, *others], "it is Pulumi's present name"
-    PrepareProvider().create(news)
+    PreflightProvider().create(news)
     mark = {"f:metadata": {"f:annotations": {f"f:{OWNER_ANNOTATION}": {}}}}
     assert fake.objects[SET]["metadata"]["managedFields"] == [{**former, "fieldsV1": mark}, *others]
     assert fake.objects[SET]["spec"] == {"replicas": 2}
     written = fake.now
-    PrepareProvider().create(news)
+    PreflightProvider().create(news)
     assert fake.since(written, SET) == []
 
 
@@ -279,7 +279,7 @@ def test_an_instance_that_only_looks_like_this_stacks_is_taken_over_with_a_warni
     news, workload = props(fake, objects=OBJECTS), owned(OWNER, spec={})
 
     def warned(olds: dict[str, Any]) -> bool:
-        assert PrepareProvider().check(olds, news).failures == []
+        assert PreflightProvider().check(olds, news).failures == []
         return "choose another name for your stack" in capsys.readouterr().err
 
     assert not warned({}), "a new one"
@@ -294,11 +294,11 @@ def test_an_instance_that_only_looks_like_this_stacks_is_taken_over_with_a_warni
 def test_prepare_goes_last_and_takes_the_traces_along(fake: FakeApi) -> None:
     fake.put(STATUS, owned(OWNER))
     fake.put(SECRET, owned("somebody/else"))
-    PrepareProvider().delete("valkey/sessions", props(fake, objects=OBJECTS))
+    PreflightProvider().delete("valkey/sessions", props(fake, objects=OBJECTS))
     assert list(fake.objects) == [SECRET]
     # One of ours, which a killed run made without coming to write it down.
     fake.put(SECRET, owned(OWNER))
-    PrepareProvider().delete("valkey/sessions", props(fake, objects=OBJECTS))
+    PreflightProvider().delete("valkey/sessions", props(fake, objects=OBJECTS))
     assert list(fake.objects) == []
 
 
@@ -323,8 +323,8 @@ def destroyed(fake: FakeApi, status: InstanceStatus) -> None:
         fake.put(path, {"metadata": {"annotations": annotations}})
     data = {key: value for key, value in render_status(status).items() if value is not None}
     fake.put(STATUS, {**owned(OWNER), "data": data})
-    TopologyProvider().delete("valkey/sessions", of_shards(fake, 4))
-    PrepareProvider().delete("valkey/sessions", of_shards(fake, 4))
+    SlotAssignmentProvider().delete("valkey/sessions", of_shards(fake, 4))
+    PreflightProvider().delete("valkey/sessions", of_shards(fake, 4))
     assert STATUS not in fake.objects
 
 
@@ -334,18 +334,18 @@ LAYOUT = describe_layout(planned_layout(4))
 def test_a_cluster_that_comes_back_to_its_volumes_was_ready_before(fake: FakeApi) -> None:
     """Then what a shard has lost meanwhile takes a person's consent."""
     destroyed(fake, InstanceStatus("Ready", formed=True, finished=True, layout=LAYOUT))
-    PrepareProvider().create(of_shards(fake, 4))
+    PreflightProvider().create(of_shards(fake, 4))
     found = parse_status(fake.objects[STATUS])
     assert (found.formed, found.finished, found.destroying, found.layout) == (True, False, False, LAYOUT)
 
 
 def test_a_cluster_comes_back_with_no_fewer_shards_than_had_slots(fake: FakeApi) -> None:
     destroyed(fake, InstanceStatus("Ready", formed=True, layout=LAYOUT))
-    (failure,) = PrepareProvider().check({}, of_shards(fake, 3)).failures
+    (failure,) = PreflightProvider().check({}, of_shards(fake, 3)).failures
     assert "slots 12288-16383 of shard 3 would be lost" in failure.reason
     assert "Declare `shards: 4`" in failure.reason
     for shards in (4, 5):
-        assert PrepareProvider().check({}, of_shards(fake, shards)).failures == []
+        assert PreflightProvider().check({}, of_shards(fake, shards)).failures == []
 
 
 def test_another_architecture_finds_no_volumes_of_the_former_one(fake: FakeApi) -> None:
@@ -355,12 +355,12 @@ def test_another_architecture_finds_no_volumes_of_the_former_one(fake: FakeApi) 
         claims = [path for path in fake.objects if "/persistentvolumeclaims/" in path]
         for path in claims:
             fake.objects[path]["metadata"]["labels"] = {"app.kubernetes.io/component": before}
-        (failure,) = PrepareProvider().check({}, of_shards(fake, 4, architecture=after)).failures
+        (failure,) = PreflightProvider().check({}, of_shards(fake, 4, architecture=after)).failures
         assert f"are of a {before} instance, and {after} is declared" in failure.reason
         assert "kubectl -n valkey delete pvc data-sessions-s0-0 data-sessions-s1-0" in failure.reason
         for path in claims:
             fake.objects[path]["metadata"]["labels"] = {"app.kubernetes.io/component": after}
-        assert PrepareProvider().check({}, of_shards(fake, 4, architecture=after)).failures == []
+        assert PreflightProvider().check({}, of_shards(fake, 4, architecture=after)).failures == []
 
 
 def test_a_cluster_comes_back_with_the_volumes_of_its_last_primaries(fake: FakeApi) -> None:
@@ -369,18 +369,18 @@ def test_a_cluster_comes_back_with_the_volumes_of_its_last_primaries(fake: FakeA
     fake.put(claim, {"metadata": {"annotations": {OWNER_ANNOTATION: OWNER, RECLAIM_ANNOTATION: "Retain"}}})
     primaries = {"s0": "sessions-s0-0", "s2": "sessions-s2-1"}
     destroyed(fake, InstanceStatus("Ready", formed=True, layout=LAYOUT, primaries=primaries))
-    (failure,) = PrepareProvider().check({}, of_shards(fake, 4, replicas=0.0)).failures
+    (failure,) = PreflightProvider().check({}, of_shards(fake, 4, replicas=0.0)).failures
     assert "s2-1 was the primary" in failure.reason
     assert "Declare `replicas: 1`" in failure.reason
-    assert PrepareProvider().check({}, of_shards(fake, 4, replicas=1.0)).failures == []
+    assert PreflightProvider().check({}, of_shards(fake, 4, replicas=1.0)).failures == []
     fake.remove(claim)
-    assert PrepareProvider().check({}, of_shards(fake, 4, replicas=0.0)).failures == []
+    assert PreflightProvider().check({}, of_shards(fake, 4, replicas=0.0)).failures == []
 
 
 def test_a_cluster_that_never_was_ready_comes_back_as_declared(fake: FakeApi) -> None:
     destroyed(fake, InstanceStatus("Initializing", layout=LAYOUT))
-    assert PrepareProvider().check({}, of_shards(fake, 3)).failures == []
-    PrepareProvider().create(of_shards(fake, 3))
+    assert PreflightProvider().check({}, of_shards(fake, 3)).failures == []
+    PreflightProvider().create(of_shards(fake, 3))
     assert not parse_status(fake.objects[STATUS]).formed
 
 
@@ -396,7 +396,7 @@ def test_a_dataset_comes_back_with_the_volume_of_its_last_primary(fake: FakeApi)
             {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "name": claim} for claim in claims[: replicas + 1]
         ]
         news = props(fake, architecture="replica", replicas=float(replicas), objects=objects)
-        return [failure.reason for failure in PrepareProvider().check({}, news).failures]
+        return [failure.reason for failure in PreflightProvider().check({}, news).failures]
 
     assert refusals(1) == []
     (reason,) = refusals(0)
@@ -415,15 +415,15 @@ def test_a_dataset_comes_back_with_the_volume_of_its_last_primary(fake: FakeApi)
 
 def test_prepare_is_updated_in_place_by_a_new_kubeconfig(fake: FakeApi) -> None:
     olds, news = props(fake, objects=OBJECTS), props(fake, objects=OBJECTS, kubeconfig="other", former_owners=[])
-    result = PrepareProvider().diff("id", olds, news)
+    result = PreflightProvider().diff("id", olds, news)
     assert (result.changes, result.replaces) == (True, [])
-    assert PrepareProvider().diff("id", olds, olds).changes is False
+    assert PreflightProvider().diff("id", olds, olds).changes is False
 
 
 # --- what changes of settings ----------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("provider", [TopologyProvider, DatasetProvider])
+@pytest.mark.parametrize("provider", [SlotAssignmentProvider, PrimaryAssignmentProvider])
 def test_a_preview_tells_which_settings_are_applied_live(
     fake: FakeApi, capsys: pytest.CaptureFixture[str], provider: type[Provider]
 ) -> None:
@@ -534,25 +534,28 @@ def test_gone_is_only_what_the_api_server_says_is_gone(fake: FakeApi, provider: 
     assert kept.outs["namespace"] == "valkey"
 
 
-# --- Topology --------------------------------------------------------------------------------------------------------
+# --- SlotAssignment ---------------------------------------------------------------------------------------------------
 
 DECLARED: dict[str, Any] = {"shards": 3.0, "replicas": 1.0, "timeout_s": 5.0, "workload_revision": "a"}
 
 
 def test_topology_plans_its_layout_in_check(fake: FakeApi) -> None:
-    checked = TopologyProvider().check({}, props(fake, **DECLARED))
+    checked = SlotAssignmentProvider().check({}, props(fake, **DECLARED))
     assert checked.failures == []
     assert checked.inputs["layout"] == {"s0": "0-5460", "s1": "5461-10921", "s2": "10922-16383"}
-    fewer = TopologyProvider().check(checked.inputs, props(fake, **{**DECLARED, "shards": 2.0}))
+    fewer = SlotAssignmentProvider().check(checked.inputs, props(fake, **{**DECLARED, "shards": 2.0}))
     assert fewer.failures == []
     layout = fewer.inputs["layout"]
     assert {shard: slots.split(",")[0] for shard, slots in layout.items()} == {"s0": "0-5460", "s1": "5461-10921"}
 
 
 def test_topology_reads_unreachable_under_the_same_id_and_never_raises(fake: FakeApi) -> None:
-    state = TopologyProvider().check({}, props(fake, **DECLARED)).inputs | {"phase": "Ready", "primaries": {"s0": "p"}}
+    state = SlotAssignmentProvider().check({}, props(fake, **DECLARED)).inputs | {
+        "phase": "Ready",
+        "primaries": {"s0": "p"},
+    }
     fake.close()
-    seen = TopologyProvider().read("valkey/sessions", state)
+    seen = SlotAssignmentProvider().read("valkey/sessions", state)
     assert seen.id == "valkey/sessions"
     assert seen.outs is not None
     assert seen.outs["phase"] == "Unreachable"
@@ -560,15 +563,15 @@ def test_topology_reads_unreachable_under_the_same_id_and_never_raises(fake: Fak
 
 
 def test_topology_that_cannot_be_seen_counts_as_changed(fake: FakeApi) -> None:
-    state = TopologyProvider().check({}, props(fake, **DECLARED)).inputs
-    assert TopologyProvider().diff("id", state, state).changes is True
+    state = SlotAssignmentProvider().check({}, props(fake, **DECLARED)).inputs
+    assert SlotAssignmentProvider().diff("id", state, state).changes is True
     fake.close()
-    assert TopologyProvider().diff("id", state, state).changes is True
+    assert SlotAssignmentProvider().diff("id", state, state).changes is True
 
 
 def test_topology_of_another_namespace_is_another_one(fake: FakeApi) -> None:
-    state = TopologyProvider().check({}, props(fake, **DECLARED)).inputs
-    result = TopologyProvider().diff("id", state, {**state, "namespace": "elsewhere"})
+    state = SlotAssignmentProvider().check({}, props(fake, **DECLARED)).inputs
+    result = SlotAssignmentProvider().diff("id", state, {**state, "namespace": "elsewhere"})
     assert (result.changes, result.replaces) == (True, ["namespace"])
     for change in (
         {"shards": 4.0},
@@ -577,19 +580,19 @@ def test_topology_of_another_namespace_is_another_one(fake: FakeApi) -> None:
         {"workload_revision": "b"},
         {"kubeconfig": "k"},
     ):
-        result = TopologyProvider().diff("id", state, {**state, **change})
+        result = SlotAssignmentProvider().diff("id", state, {**state, **change})
         assert (result.changes, result.replaces) == (True, [])
 
 
 def test_topology_goes_by_saying_so(fake: FakeApi) -> None:
-    TopologyProvider().delete("id", props(fake, **DECLARED))
+    SlotAssignmentProvider().delete("id", props(fake, **DECLARED))
     assert fake.objects[STATUS]["data"]["destroying"] == "true"
     fake.close()
     with pytest.raises(ApiUnreachable):
-        TopologyProvider().delete("id", props(fake, **DECLARED))
+        SlotAssignmentProvider().delete("id", props(fake, **DECLARED))
 
 
-@pytest.mark.parametrize("provider", [TopologyProvider, DatasetProvider])
+@pytest.mark.parametrize("provider", [SlotAssignmentProvider, PrimaryAssignmentProvider])
 def test_an_instance_that_was_handed_over_is_not_deleted_by_its_former_stack(
     fake: FakeApi, monkeypatch: pytest.MonkeyPatch, provider: type[Provider]
 ) -> None:
@@ -599,7 +602,7 @@ def test_an_instance_that_was_handed_over_is_not_deleted_by_its_former_stack(
         provider().delete("id", state)
     assert "data" not in fake.objects[STATUS]
     # The same stack by a new name, which an `up` has written here already, but not into all of Pulumi's state.
-    renamed = "urn:pulumi:dev::valkey::valkey:index:Cluster$pulumi-python:dynamic/valkey:Topology::sessions"
+    renamed = "urn:pulumi:dev::valkey::valkey:index:Cluster$pulumi-python:dynamic/valkey:SlotAssignment::sessions"
     for module in (slots, failover):
         monkeypatch.setattr(module, "requested_urn", lambda: renamed)
     provider().delete("id", state)

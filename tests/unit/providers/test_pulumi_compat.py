@@ -34,7 +34,7 @@ from valkeyctl.providers.pulumi_compat import (
 )
 
 ROOT = Path(__file__).resolve().parents[3]
-URN = "urn:pulumi:dev::valkey::pulumi-python:dynamic/valkey:Topology::sessions"
+URN = "urn:pulumi:dev::valkey::pulumi-python:dynamic/valkey:SlotAssignment::sessions"
 #: What the engine passes before its address for `--logflow -v=9 --logtostderr --tracing ...`.
 DEBUG_FLAGS = ("--logtostderr", "-v=9", "--tracing", "127.0.0.1:9")
 TIMEOUT_S = 60

@@ -11,11 +11,11 @@ from tests.unit.providers.test_providers import OBJECTS, OWNER, SECRET, SET, STA
 from valkeyctl.operations.preflight.immutable import ChangeRefused
 from valkeyctl.providers import base, preflight, preflight_checks
 from valkeyctl.providers.password import PasswordProvider
-from valkeyctl.providers.preflight import PrepareProvider
+from valkeyctl.providers.preflight import PreflightProvider
 from valkeyctl.providers.replace_guard import Urns
-from valkeyctl.providers.slots import TopologyProvider
+from valkeyctl.providers.slots import SlotAssignmentProvider
 
-FORMER = "urn:pulumi:prod::shop::valkey:index:Cluster$pulumi-python:dynamic/valkey:Topology::sessions"
+FORMER = "urn:pulumi:prod::shop::valkey:index:Cluster$pulumi-python:dynamic/valkey:SlotAssignment::sessions"
 LATTER = FORMER.replace("valkey:index", "acme:index:Platform$valkey:index")
 DECLARED: dict[str, Any] = {"shards": 3.0, "replicas": 1.0}
 PULUMIS = {"manager": "pulumi-kubernetes-0a1b2c3d", "operation": "Apply", "fieldsV1": {"f:spec": {}}}
@@ -38,23 +38,23 @@ def as_urn(monkeypatch: pytest.MonkeyPatch) -> Callable[[str], None]:
 def test_an_instance_under_another_parent_is_refused_at_preview(fake: FakeApi, as_urn: Callable[[str], None]) -> None:
     as_urn(FORMER)
     state = props(fake, objects=[])
-    PrepareProvider().read("valkey/sessions", state)
-    assert PrepareProvider().check(state, state).failures == []
+    PreflightProvider().read("valkey/sessions", state)
+    assert PreflightProvider().check(state, state).failures == []
     as_urn(LATTER)
-    [failure] = PrepareProvider().check({}, state).failures
+    [failure] = PreflightProvider().check({}, state).failures
     assert FORMER in failure.reason
     assert "aliases=[pulumi.Alias(parent=…)]" in failure.reason
     # With an alias Pulumi knows it, and gives what was there.
-    assert PrepareProvider().check(state, state).failures == []
+    assert PreflightProvider().check(state, state).failures == []
 
 
 def test_without_a_refresh_its_former_self_is_not_deleted(fake: FakeApi, as_urn: Callable[[str], None]) -> None:
     state = props(fake, **DECLARED)
     as_urn(LATTER)
-    assert TopologyProvider().check({}, state).failures == []
+    assert SlotAssignmentProvider().check({}, state).failures == []
     as_urn(FORMER)
     with pytest.raises(ChangeRefused, match="pulumi state delete"):
-        TopologyProvider().delete("valkey/sessions", state)
+        SlotAssignmentProvider().delete("valkey/sessions", state)
     assert STATUS not in fake.objects
 
 
@@ -64,15 +64,15 @@ def test_what_is_replaced_by_itself_keeps_its_objects(
     as_urn(FORMER)
     state = props(fake, objects=OBJECTS)
     fake.put(SET, {"metadata": {**owned(OWNER)["metadata"], "managedFields": [PULUMIS]}, "spec": {}})
-    PrepareProvider().read("valkey/sessions", state)
-    assert PrepareProvider().check({}, state).failures == [], "without old inputs, as Pulumi does with `--replace`"
+    PreflightProvider().read("valkey/sessions", state)
+    assert PreflightProvider().check({}, state).failures == [], "without old inputs, as Pulumi does with `--replace`"
     assert capsys.readouterr().err == "", "nobody is warned of what the state has"
-    PrepareProvider().create(state)
-    PrepareProvider().delete("valkey/sessions", state)
+    PreflightProvider().create(state)
+    PreflightProvider().delete("valkey/sessions", state)
     assert {SET, STATUS} <= set(fake.objects)
     assert fake.objects[SET]["metadata"]["managedFields"] == [PULUMIS], "Pulumi goes on under this name"
-    assert TopologyProvider().check({}, props(fake, **DECLARED)).failures == []
-    TopologyProvider().delete("valkey/sessions", props(fake, **DECLARED, secret_name="sessions-auth"))  # noqa: S106 - a name
+    assert SlotAssignmentProvider().check({}, props(fake, **DECLARED)).failures == []
+    SlotAssignmentProvider().delete("valkey/sessions", props(fake, **DECLARED, secret_name="sessions-auth"))  # noqa: S106 - a name
     assert not fake.objects[STATUS]["data"]
 
 
@@ -84,9 +84,9 @@ def test_a_replacement_at_another_api_server_address_refuses_the_delete(
     try:
         as_urn(FORMER)
         fake.put(SET, {**owned(OWNER), "spec": {}})
-        assert PrepareProvider().check({}, props(other_address, objects=OBJECTS)).failures == []
+        assert PreflightProvider().check({}, props(other_address, objects=OBJECTS)).failures == []
         with pytest.raises(ChangeRefused, match="pulumi stack export"):
-            PrepareProvider().delete("valkey/sessions", props(fake, objects=OBJECTS))
+            PreflightProvider().delete("valkey/sessions", props(fake, objects=OBJECTS))
         assert SET in fake.objects
     finally:
         other_address.close()
@@ -116,11 +116,11 @@ def test_in_another_cluster_it_is_another_instance(fake: FakeApi, as_urn: Callab
     elsewhere = FakeApi()
     try:
         as_urn(FORMER)
-        PrepareProvider().read("valkey/sessions", props(elsewhere, objects=[]))
-        TopologyProvider().check({}, props(elsewhere, **DECLARED))
+        PreflightProvider().read("valkey/sessions", props(elsewhere, objects=[]))
+        SlotAssignmentProvider().check({}, props(elsewhere, **DECLARED))
         as_urn(LATTER)
-        assert PrepareProvider().check({}, props(fake, objects=[])).failures == []
-        TopologyProvider().delete("valkey/sessions", props(fake, **DECLARED))
+        assert PreflightProvider().check({}, props(fake, objects=[])).failures == []
+        SlotAssignmentProvider().delete("valkey/sessions", props(fake, **DECLARED))
         assert STATUS in fake.objects
     finally:
         elsewhere.close()

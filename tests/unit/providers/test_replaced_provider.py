@@ -11,7 +11,7 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
 from tests.unit.providers.test_providers import OBJECTS, OTHER, SECRET, props
 from valkeyctl.operations.preflight.immutable import ChangeRefused
-from valkeyctl.providers.preflight import PrepareProvider
+from valkeyctl.providers.preflight import PreflightProvider
 from valkeyctl.providers.replace_guard import refuse_replaced_provider
 
 
@@ -64,7 +64,7 @@ def test_a_provider_that_pulumi_takes_for_another_cluster_is_refused(
 
 def test_a_provider_that_is_only_being_made_hides_nothing_from_a_preview(fake: FakeApi) -> None:
     fake.put(SECRET, owned(OTHER))
-    checked = PrepareProvider().check({}, props(fake, objects=OBJECTS, provider_id=rpc.UNKNOWN))
+    checked = PreflightProvider().check({}, props(fake, objects=OBJECTS, provider_id=rpc.UNKNOWN))
     assert len(checked.failures) == 1
     fake.objects.clear()
-    assert "provider_id" not in PrepareProvider().check({}, props(fake, objects=[], provider_id="known")).inputs
+    assert "provider_id" not in PreflightProvider().check({}, props(fake, objects=[], provider_id="known")).inputs

@@ -121,7 +121,7 @@ BAD: dict[str, Bad] = {
     "an owned setting in the wrong place": _bad(
         {"port": 7000}, ".port = 7000: is set by the component: clients, peers and probes rely on it"
     ),
-    # Topology.
+    # SlotAssignment.
     "unknown architecture": _bad(
         {"architecture": "clusters"},
         '.architecture = "clusters": must be cluster, failover, replica, did you mean cluster?',

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 # What `check` decides before anything is written: a cluster's planned layout, and what this version cannot do.
 #
 # Pure: the old inputs, the new ones, and what the status ConfigMap last told. Whatever an instance as it stands doesn't
-# allow is refused by its first resource, `Prepare`: once that has passed, others are written.
+# allow is refused by its first resource, `Preflight`: once that has passed, others are written.
 
 #: What a change of is an update that has something to do.
 DECLARED_KEYS = (
@@ -97,7 +97,7 @@ def standing(olds: Props, live: InstanceStatus | None) -> Layout | None:
 
 
 def refuse_unsafe(olds: Props, news: Props, live: InstanceStatus | None, *, runs: bool = True) -> None:
-    """Refuses what can't be done safely to an instance as it stands: inputs of `Prepare`, all of them known.
+    """Refuses what can't be done safely to an instance as it stands: inputs of `Preflight`, all of them known.
 
     `runs`: it has Pods that run, and may hold data. Errors: ChangeRefused, InvalidSlots.
     """

@@ -196,7 +196,7 @@ _DEFAULT = ("storageclass.kubernetes.io/is-default-class", "storageclass.beta.ku
 
 
 def missing_classes(api: Api, olds: Props, news: Props) -> Iterator[str]:
-    """A line for each class that isn't there, by the properties of a `Prepare`; none for who may not list classes.
+    """A line for each class that isn't there, by the properties of a `Preflight`; none for who may not list classes.
 
     Only reads, and only where volumes are declared that weren't before. Errors: those of the API.
     """

@@ -15,7 +15,7 @@ from valkeyctl.operations.preflight.immutable import ChangeRefused
 from valkeyctl.operations.props import Place, Props, is_unknown, place_of, settings_of, uri_of
 
 # ----------------------------------------------------------------------------------------------------------------------
-# From the properties of a `Dataset` to typed values. Pure.
+# From the properties of a `PrimaryAssignment` to typed values. Pure.
 
 ANY = "any"
 
@@ -30,7 +30,7 @@ class SwitchoverSpec:
 
 @dataclass(frozen=True)
 class DatasetDeclaration:
-    """What a `Dataset` declares. See there for each field.
+    """What a `PrimaryAssignment` declares. See there for each field.
 
     `former_watch`: the Sentinels that watched it before, as Pulumi's state has them.
     """
@@ -97,7 +97,7 @@ def handover_of(props: Props) -> SwitchoverSpec | None:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What `check` refuses of a `Dataset`, whatever it was before. Pure.
+# What `check` refuses of a `PrimaryAssignment`, whatever it was before. Pure.
 
 
 def refuse_nobody(news: Props) -> None:

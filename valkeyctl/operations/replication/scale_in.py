@@ -118,7 +118,7 @@ def _has_all(k: ReplicationState, node: ServerView | None, primary: ServerView, 
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What `Prepare` does of a dataset before Pods go: the role moves off those that leave, Sentinels that leave are
+# What `Preflight` does of a dataset before Pods go: the role moves off those that leave, Sentinels that leave are
 # released, and before a pause all is brought to rest.
 
 

@@ -1,4 +1,4 @@
-"""What `Prepare` does of a dataset before its Pods go: real servers, an API server in this process."""
+"""What `Preflight` does of a dataset before its Pods go: real servers, an API server in this process."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from valkeyctl.kube.client import connect
 from valkeyctl.kube.endpointslices import Wanted, write_endpoints
 from valkeyctl.kube.labels import OWNER_ANNOTATION
 from valkeyctl.operations.replication import scale_in
-from valkeyctl.providers.preflight import PrepareProvider
+from valkeyctl.providers.preflight import PreflightProvider
 
 NAMESPACE = "/api/v1/namespaces/valkey"
 LEASES = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases"
@@ -55,12 +55,12 @@ def declared(stage: Stage, **more: Any) -> dict[str, Any]:
 def prepare(stage: Stage, **more: Any) -> bool:
     """What an `up` does before the StatefulSet; whether there was anything to do."""
     inputs = declared(stage, **more)
-    checked = PrepareProvider().check({}, inputs)
+    checked = PreflightProvider().check({}, inputs)
     assert checked.failures == []
     # The state says that all was done: so it is after an `up` that was killed.
-    if not PrepareProvider().diff("valkey/sessions", checked.inputs, checked.inputs).changes:
+    if not PreflightProvider().diff("valkey/sessions", checked.inputs, checked.inputs).changes:
         return False
-    PrepareProvider().update("valkey/sessions", checked.inputs, checked.inputs)
+    PreflightProvider().update("valkey/sessions", checked.inputs, checked.inputs)
     return True
 
 
@@ -79,13 +79,13 @@ def takes_writes(stage: Stage, member: Member) -> bool:
 
 @pytest.mark.core
 def test_it_makes_what_agents_write_into_and_removes_it(stage: Stage, fake: FakeApi) -> None:
-    PrepareProvider().create(declared(stage))
+    PreflightProvider().create(declared(stage))
     component = "app.kubernetes.io/component"
     for path in (STATUS, DECLARED, f"{LEASES}/sessions"):
         assert fake.objects[path]["metadata"]["labels"][component] == "replica"
     stage.create()
     assert f"{SLICES}/sessions-rw" in fake.objects
-    PrepareProvider().delete("id", declared(stage))
+    PreflightProvider().delete("id", declared(stage))
     assert [path for path in fake.objects if "sessions" in path and "/leases/" in path] == []
     assert [path for path in fake.objects if path.startswith(SLICES) or path in (STATUS, DECLARED)] == []
 
@@ -95,7 +95,7 @@ def test_somebody_elses_objects_are_refused(stage: Stage, fake: FakeApi, path: s
     fake.put(path, owned("acme/valkey/dev/sessions"))
     assert (
         "already holds what this instance would write"
-        in PrepareProvider().check({}, declared(stage)).failures[0].reason
+        in PreflightProvider().check({}, declared(stage)).failures[0].reason
     )
 
 
@@ -107,7 +107,7 @@ def test_another_kind_is_refused_at_preview(stage: Stage, fake: FakeApi, archite
         told = json.loads(fake.objects[DECLARED]["data"]["declared.json"])
         del told["architecture"]
         fake.objects[DECLARED]["data"]["declared.json"] = json.dumps(told)
-    (failure,) = PrepareProvider().check({}, declared(stage, architecture=architecture)).failures
+    (failure,) = PreflightProvider().check({}, declared(stage, architecture=architecture)).failures
     assert f"sessions is a {before} instance, and {architecture or 'cluster'} is declared" in failure.reason
     assert "declare a new instance" in failure.reason
     assert "copy the data" in failure.reason
@@ -126,7 +126,7 @@ def test_another_kind_is_told_before_another_storage(
     workload["metadata"]["annotations"] = {OWNER_ANNOTATION: "acme/valkey/prod/sessions"}
     workload["spec"]["volumeClaimTemplates"] = [{"metadata": {"name": "data"}, "spec": {}}]
     objects = [{"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "sessions-s0"}]
-    (failure,) = PrepareProvider().check({}, declared(stage, architecture=architecture, objects=objects)).failures
+    (failure,) = PreflightProvider().check({}, declared(stage, architecture=architecture, objects=objects)).failures
     assert told in failure.reason
 
 
@@ -155,7 +155,7 @@ def test_a_secret_with_another_password_is_refused(
     stage.create()
     if password:
         put_password(fake, "mine", password)
-    failures = PrepareProvider().check({}, declared(stage, credentials=MINE)).failures
+    failures = PreflightProvider().check({}, declared(stage, credentials=MINE)).failures
     assert len(failures) == bool(refused)
     if refused:
         assert f"auth.passwordSecret: {refused}" in failures[0].reason
@@ -169,7 +169,7 @@ def test_certificates_that_are_not_there_yet_are_no_question_of_the_password(sta
     for member in (FIRST, SECOND, THIRD):
         volumes = fake.objects[f"{NAMESPACE}/pods/sessions-{member}"]["spec"]["volumes"]
         volumes.append({"name": "tls", "secret": {"secretName": "former"}})
-    (failure, *others) = PrepareProvider().check(
+    (failure, *others) = PreflightProvider().check(
         {},
         declared(
             stage,
@@ -188,16 +188,16 @@ def test_no_password_is_generated_for_servers_that_have_one(stage: Stage, fake: 
         volumes = fake.objects[f"{NAMESPACE}/pods/sessions-{member}"]["spec"]["volumes"]
         volumes[:] = [{"name": "secret", "secret": {"secretName": "mine"}}]
     fake.remove(f"{NAMESPACE}/secrets/sessions-auth")
-    (failure,) = PrepareProvider().check({}, declared(stage)).failures
+    (failure,) = PreflightProvider().check({}, declared(stage)).failures
     assert "create secret generic sessions-auth" in failure.reason
     # Declaring the Secret that the Pods mount is accepted even if the generated Secret exists.
     put_password(fake, "sessions-auth", "hunter2")
-    assert PrepareProvider().check({}, declared(stage, credentials=MINE)).failures == []
+    assert PreflightProvider().check({}, declared(stage, credentials=MINE)).failures == []
 
 
 def test_replica_and_failover_become_each_other(stage: Stage) -> None:
     stage.create()
-    assert PrepareProvider().check({}, declared(stage, architecture="failover")).failures == []
+    assert PreflightProvider().check({}, declared(stage, architecture="failover")).failures == []
 
 
 def test_what_a_paused_one_can_not_do_is_refused_before_anything_is_written(stage: Stage, fake: FakeApi) -> None:
@@ -206,20 +206,20 @@ def test_what_a_paused_one_can_not_do_is_refused_before_anything_is_written(stag
     stage.sets.scale(0)
     stage.update(persistent=True, paused=True)
     before, asked = declared(stage, paused=True), len(fake.seen)
-    (failure,) = PrepareProvider().check(before, declared(stage, architecture="failover")).failures
+    (failure,) = PreflightProvider().check(before, declared(stage, architecture="failover")).failures
     assert "`architecture` changes from replica to failover with the `up` that ends the pause" in failure.reason
     assert {method for method, _ in fake.seen[asked:]} == {"GET"}
-    assert PrepareProvider().check(before, declared(stage)).failures == []
+    assert PreflightProvider().check(before, declared(stage)).failures == []
 
 
 def test_a_set_of_sentinels_has_objects_and_nothing_else(stage: Stage, fake: FakeApi) -> None:
     objects = [{"apiVersion": "v1", "kind": "ConfigMap", "name": "watchers-sentinel"}]
     inputs = declared(stage, architecture="sentinel", instance="watchers-sentinel", objects=objects)
-    assert PrepareProvider().check({}, inputs).failures == []
-    PrepareProvider().create(inputs)
+    assert PreflightProvider().check({}, inputs).failures == []
+    PreflightProvider().create(inputs)
     assert not [path for path in fake.objects if "watchers" in path]
     fake.put(f"{NAMESPACE}/configmaps/watchers-sentinel", owned("acme/valkey/dev/sessions"))
-    assert "already holds what this instance would write" in PrepareProvider().check({}, inputs).failures[0].reason
+    assert "already holds what this instance would write" in PreflightProvider().check({}, inputs).failures[0].reason
 
 
 # --- before members go ------------------------------------------------------------------------------------------------
@@ -322,7 +322,7 @@ def test_everything_is_brought_to_rest_before_the_pods_go(stage: Stage, capsys: 
 
 
 def test_without_a_log_servers_are_told_to_save_before_they_stop(stage: Stage) -> None:
-    """By `Prepare`: an agent may learn of it too late, or not at all, and nothing else is on the disk."""
+    """By `Preflight`: an agent may learn of it too late, or not at all, and nothing else is on the disk."""
     stage.create(persistent=True)
     assert prepare(stage, paused=True, settings={"appendonly": "no", "shutdown-on-sigterm": "save"})
     for member in (FIRST, SECOND, THIRD):

@@ -46,7 +46,7 @@ def test_it_holds_for_all_pods_and_without_it_templates_say_nothing(architecture
     assert all(one == {} for one in placements(before).values())
     assert all(one == OF_PODS for one in placements(after).values())
     assert ("sessions-sentinel" in placements(after)) == (architecture == "failover")
-    told = [one["Prepare sessions"].inputs["workload_revision"] for one in (before, after)]
+    told = [one["Preflight sessions"].inputs["workload_revision"] for one in (before, after)]
     assert told[0] != told[1], "else a preview would name no Pods to replace"
 
 
@@ -65,7 +65,7 @@ def test_so_may_a_set_by_itself() -> None:
 
 
 def test_the_pod_that_tries_settings_goes_there_too() -> None:
-    told = program("replica", **SAID, config={"hz": 20})["Prepare sessions"].inputs["trial_placement"]
+    told = program("replica", **SAID, config={"hz": 20})["Preflight sessions"].inputs["trial_placement"]
     first = {"key": "dedicated", "operator": "Equal", "value": "valkey", "effect": "NoExecute"}
     # Nobody is driven away for it.
     assert told == {
@@ -73,4 +73,4 @@ def test_the_pod_that_tries_settings_goes_there_too() -> None:
         "tolerations": [first, {"operator": "Exists"}],
         "imagePullSecrets": OF_PODS["imagePullSecrets"],
     }
-    assert "trial_placement" not in program("replica", config={"hz": 20})["Prepare sessions"].inputs
+    assert "trial_placement" not in program("replica", config={"hz": 20})["Preflight sessions"].inputs

@@ -9,7 +9,7 @@ from tests.unit.providers.test_providers import OBJECTS, props
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.errors import ApiUnreachable
 from valkeyctl.operations.preflight.compatibility import KubernetesTooOld, numbers_of, refuse_too_old
-from valkeyctl.providers.preflight import PrepareProvider
+from valkeyctl.providers.preflight import PreflightProvider
 
 
 def tells(fake: FakeApi, version: dict[str, Any]) -> None:
@@ -64,16 +64,16 @@ def test_one_that_cannot_be_reached_is_not_taken_for_new(fake: FakeApi, api: Api
 def test_prepare_refuses_at_preview_and_before_the_first_write(fake: FakeApi) -> None:
     tells(fake, {"gitVersion": "v1.28.15"})
     news = props(fake, objects=OBJECTS)
-    (failure,) = PrepareProvider().check({}, news).failures
+    (failure,) = PreflightProvider().check({}, news).failures
     assert "this Kubernetes is 1.28" in failure.reason
     assert "Upgrade the cluster" in failure.reason
-    for attempt in (lambda: PrepareProvider().create(news), lambda: PrepareProvider().update("id", news, news)):
+    for attempt in (lambda: PreflightProvider().create(news), lambda: PreflightProvider().update("id", news, news)):
         with pytest.raises(KubernetesTooOld):
             attempt()
     assert {method for method, _ in fake.seen} == {"GET"}
 
 
 def test_an_instance_on_an_old_one_can_still_be_destroyed(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("valkeyctl.providers.base.requested_urn", lambda: "urn:pulumi:test::test::Prepare::test")
+    monkeypatch.setattr("valkeyctl.providers.base.requested_urn", lambda: "urn:pulumi:test::test::Preflight::test")
     tells(fake, {"gitVersion": "v1.28.15"})
-    PrepareProvider().delete("valkey/sessions", props(fake, objects=OBJECTS))
+    PreflightProvider().delete("valkey/sessions", props(fake, objects=OBJECTS))

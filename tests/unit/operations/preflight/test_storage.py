@@ -1,4 +1,4 @@
-"""What volumes that are there take of the declared storage, as `Prepare` judges it at preview."""
+"""What volumes that are there take of the declared storage, as `Preflight` judges it at preview."""
 
 from typing import Any
 
@@ -7,7 +7,7 @@ import pytest
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
 from tests.unit.providers.test_providers import NAMESPACE, OWNER, STATUS, props
-from valkeyctl.providers.preflight import PrepareProvider
+from valkeyctl.providers.preflight import PreflightProvider
 
 Object = dict[str, Any]
 SETS, CLAIMS = "/apis/apps/v1/namespaces/valkey/statefulsets", f"{NAMESPACE}/persistentvolumeclaims"
@@ -66,7 +66,7 @@ def growing(known: Object, changed: Object) -> str:
 
 
 def refused(olds: Object, news: Object) -> str:
-    return "\n".join(failure.reason for failure in PrepareProvider().check(olds, news).failures)
+    return "\n".join(failure.reason for failure in PreflightProvider().check(olds, news).failures)
 
 
 @pytest.mark.parametrize(("key", "of"), [("storage", SERVERS), ("sentinel_storage", SENTINELS)])

@@ -6,14 +6,14 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.preflight.test_storage import declared, made
-from valkeyctl.providers.preflight import PrepareProvider
+from valkeyctl.providers.preflight import PreflightProvider
 
 CLASSES = "/apis/storage.k8s.io/v1/storageclasses"
 DEFAULT = {"storageclass.kubernetes.io/is-default-class": "true"}
 
 
 def warned(capsys: pytest.CaptureFixture[str], news: dict[str, Any], olds: dict[str, Any] | None = None) -> list[str]:
-    assert PrepareProvider().check(olds or {}, news).failures == []
+    assert PreflightProvider().check(olds or {}, news).failures == []
     return [line for line in capsys.readouterr().err.splitlines() if "StorageClass" in line]
 
 
