@@ -6,7 +6,7 @@ import json
 import re
 from pathlib import Path
 
-# Generated from real servers by `python -m tools.generate_catalog`; do not edit it by hand (ADR 31).
+# Generated from real servers by `python -m tools.generate_catalog`; do not edit it by hand (ADR 0019).
 _CATALOG = json.loads(Path(__file__).with_name("catalog.json").read_text(encoding="utf-8"))
 
 SETTINGS: dict[str, dict[str, str]] = {version: entry["kinds"] for version, entry in _CATALOG.items()}

@@ -34,7 +34,7 @@ def rules(instance: str, *, shards: int, replicas: int, config_map: str, secret:
 
     `config_map` is the ConfigMap with the server's settings, `secret` the Secret that holds the password. Where it
     says `watch`, a watch with a field selector for that very name is meant, which Kubernetes grants by name as well.
-    So it is with `create`: a name is known where an object is made by PUT or server-side apply (ADR 125). Only Events,
+    So it is with `create`: a name is known where an object is made by PUT or server-side apply (ADR 0004). Only Events,
     which have no such name, are created otherwise; nothing is listed and nothing deleted.
     """
     workloads = [workload_name(instance, shard) for shard in range(shards)]

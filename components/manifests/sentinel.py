@@ -269,7 +269,7 @@ def _container(pods: SentinelPods) -> ContainerArgsDict:
 
 
 def _names(pods: SentinelPods) -> ContainerArgsDict:
-    """A native sidecar that keeps the Sentinel's `/etc/hosts` (ADR 116), and makes it before the Sentinel starts."""
+    """A native sidecar that keeps the Sentinel's `/etc/hosts` (ADR 0016), and makes it before the Sentinel starts."""
     script = f"{CONFIG_DIR}/sentinel_names.sh"
     return {
         "name": _NAMES,

@@ -106,7 +106,7 @@ def budget_spec(instance: str) -> PodDisruptionBudgetSpecArgsDict:
     """One member of the instance at a time: a second one could be the shard's last copy, or the majority's last vote.
 
     A Pod that isn't ready may always be evicted: a node can be drained though a member on it is broken. A replica that
-    has just lost its primary is ready still (ADR 37).
+    has just lost its primary is ready still (ADR 0020).
     """
     return {
         "max_unavailable": 1,

@@ -1,4 +1,4 @@
-"""The entry point of the agent bundle: `__main__.py` in `agent.pyz` (ADR 0060).
+"""The entry point of the agent bundle: `__main__.py` in `agent.pyz` (ADR 0011).
 
 Modules are imported from memory, for two reasons. The container's root file system is read-only. And the kubelet
 replaces the mounted file when the ConfigMap changes, so a later import from the file would mix two versions.

@@ -1,6 +1,6 @@
 """The agent's connections to Valkey servers and Sentinels, on valkey-py.
 
-A connection never retries a command and never reconnects. Fencing depends on that (ADR 0120): a command such as
+A connection never retries a command and never reconnects. Fencing depends on that (ADR 0015): a command such as
 `REPLICAOF NO ONE` may reach only the server process that was checked over the same connection.
 """
 

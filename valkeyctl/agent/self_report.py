@@ -62,7 +62,7 @@ class StoppedServerFiles:
         return saves(*settings) and not any(goes_on in text.splitlines() for text in settings)
 
     def wants_other_file(self, *, log: bool) -> bool:
-        """Whether a server that writes a log, or none, is told otherwise: it loaded the newer file (ADR 52)."""
+        """Whether a server that writes a log, or none, is told otherwise: it loaded the newer file (ADR 0012)."""
         try:
             return persistence(*self._settings())[0] is not log
         except OSError:

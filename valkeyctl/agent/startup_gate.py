@@ -172,7 +172,7 @@ def _is_copy(me: MemberStatus, told: Told) -> bool:
 #
 # A shard that leaves may leave a disk behind on which it says otherwise: of a member that was out of reach then. If
 # that disk is kept and comes back with the shard, its server would be a node of old, with data of old, that nobody has
-# a use for. So it is set aside, and the member starts as a new node. ADR 0050 tells why it is judged so. Everything
+# a use for. So it is set aside, and the member starts as a new node. ADR 0012 tells why it is judged so. Everything
 # here is pure.
 
 

@@ -200,7 +200,7 @@ def member_of_host(instance: str, host: str) -> Member | None:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# How messages name a server, count, and are kept short. Imports nothing heavy: agents need it early (ADR 51).
+# How messages name a server, count, and are kept short. Imports nothing heavy: agents need it early (ADR 0011).
 
 _LONGEST = 240
 

@@ -161,7 +161,7 @@ def _pool(target: Target, tls: ssl.SSLContext | None, proxy: str | None) -> urll
 # ----------------------------------------------------------------------------------------------------------------------
 # The one way to the API server: JSON in and out, bounded in time, errors translated at this edge.
 #
-# Thin on purpose: the official client costs 0.6 s of import for a dozen requests (docs/adr/0020).
+# Thin on purpose: the official client costs 0.6 s of import for a dozen requests (ADR 0001).
 
 Object = dict[str, Any]
 

@@ -23,7 +23,7 @@ from valkeyctl.kube.labels import (
 # Those Services have no selector, so that a switch is one atomic write: the old primary's address goes as the new one's
 # comes. `up` makes the slices, and agents do where somebody has deleted them; both write them, each only over what it
 # has read. So a writer that was frozen between reading and writing is refused, and looks again. What it decides by has
-# to be newer than what it read (ADR 131).
+# to be newer than what it read (ADR 0014).
 
 GROUP = "discovery.k8s.io/v1"
 SERVICE_LABEL = "kubernetes.io/service-name"

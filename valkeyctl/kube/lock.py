@@ -29,7 +29,7 @@ from valkeyctl.kube.labels import CLUSTER, OWNER_ANNOTATION, instance_labels
 #
 # While `pulumi up` holds a Lease, it keeps an exclusive lock on an empty file in the temporary directory, named after
 # its token. The operating system releases the lock when the process dies. A waiter that finds the file unlocked
-# therefore knows that the holder ran here and is dead, and takes the Lease without waiting for it to expire (ADR 22).
+# therefore knows that the holder ran here and is dead, and takes the Lease without waiting for it to expire (ADR 0004).
 # This works on Linux, macOS and Windows, and is not misled by reused PIDs or equal host names.
 
 if sys.platform == "win32":

@@ -1,4 +1,4 @@
-"""The primary Lease, `<instance>-primary`, which names the member that may accept writes (ADR 0120)."""
+"""The primary Lease, `<instance>-primary`, which names the member that may accept writes (ADR 0015)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from valkeyctl.kube.labels import OWNER_ANNOTATION, REPLICA, instance_labels, pr
 if TYPE_CHECKING:
     from valkeyctl.kube.client import Api, Object
 
-# The Lease `<instance>-primary`: who may take writes, where agents fail over by themselves (ADR 0120).
+# The Lease `<instance>-primary`: who may take writes, where agents fail over by themselves (ADR 0015).
 #
 # Its holder is a seat: a Pod's name with a token that a Pod of the same name doesn't get again, so that what is left of
 # a Pod on a lost node never passes for the one that took its place. `up` makes the Lease, appoints the first holder and

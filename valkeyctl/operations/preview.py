@@ -62,7 +62,7 @@ def foretell_settings(olds: Props, news: Props) -> Iterator[str]:
         if name in live and name != _OF_THE_VERSION
     ]
     if told:
-        # A newer server's setting, or more memory than a running Pod may take, comes with the next Pod (ADR 80).
+        # A newer server's setting, or more memory than a running Pod may take, comes with the next Pod (ADR 0019).
         rolls = olds.get("workload_revision") != news.get("workload_revision")
         later = ", or with the new Pods" if rolls else ""
         yield f"apply live{later}: {_first(told)}"

@@ -148,7 +148,7 @@ def _indent(line: str) -> int:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The agent bundle, `agent.pyz`: the code that the sidecar runs on a stock Python image (ADR 0060).
+# The agent bundle, `agent.pyz`: the code that the sidecar runs on a stock Python image (ADR 0011).
 #
 # The bundle's digest is part of the Pod template, so a new digest replaces every Pod. The digest therefore covers only
 # code that the agent imports, without docstrings and comments, and is the same on every machine that runs Pulumi.

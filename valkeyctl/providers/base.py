@@ -144,7 +144,7 @@ class Provider(dynamic.ResourceProvider):
             return dynamic.UpdateResult(self.update_it(plain_props(_olds), plain_props(_news)))
 
     def delete(self, _id: str, _props: Props) -> None:
-        """Call `delete_it`, unless a replacement of the resource has adopted the same objects (ADR 28).
+        """Call `delete_it`, unless a replacement of the resource has adopted the same objects (ADR 0007).
 
         Raises PulumiCompatError if the URN is unknown, and ChangeRefused if the program may still declare the objects.
         """

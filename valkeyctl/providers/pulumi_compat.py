@@ -44,7 +44,7 @@ from valkeyctl.dataplane.errors import Interrupted, ValkeyctlError
 
 #: The versions that the table above was verified with. Error messages recommend them.
 VERIFIED_VERSIONS = {"pulumi": "3.272.0", "pulumi-kubernetes": "4.25.0"}
-#: Exit code of a program that has logged its own error. With any other code, Pulumi adds "unhandled error" (ADR 30).
+#: Exit code of a program that has logged its own error. With any other code, Pulumi adds "unhandled error" (ADR 0002).
 EXIT_ERROR_LOGGED = 32
 #: Above Pulumi's default `--parallel` of four per CPU. The pool starts threads on demand.
 MAX_CONCURRENT_REQUESTS = 256
@@ -182,7 +182,7 @@ class Engine:
     """Client of the Pulumi engine: logs against the current resource, and detects that the CLI has exited.
 
     `pulumi.log` has no engine connection in a provider process, and nothing ends that process when the CLI is killed
-    (ADR 24). With `address` None, the engine counts as alive and messages go to standard error. Thread-safe.
+    (ADR 0005). With `address` None, the engine counts as alive and messages go to standard error. Thread-safe.
     """
 
     def __init__(self, address: str | None) -> None:
@@ -339,7 +339,7 @@ def start_provider_process() -> None:
     """Adapt Pulumi's server to our providers, connect to the engine, and check each internal that this needs.
 
     Call it on a thread that serves a request. Runs once per process, unless it fails. Logs a warning for each feature
-    that is unavailable. Raises PulumiCompatError if URNs are unavailable, because no delete would be safe (ADR 28).
+    that is unavailable. Raises PulumiCompatError if URNs are unavailable, because no delete would be safe (ADR 0007).
     """
     warnings: list[PulumiCompatError] = []
     for step in (_hide_tracebacks, _enlarge_thread_pool, _connect_to_engine):
@@ -430,7 +430,7 @@ def _hide_tracebacks() -> None:
     """Make the server report a ValkeyctlError without a traceback. Other exceptions are bugs and keep theirs.
 
     The server answers every exception with `traceback.format_exc()` and has no hook, so its own reference to the module
-    is replaced. The standard library is unchanged (ADR 23).
+    is replaced. The standard library is unchanged (ADR 0005).
     """
     server = vars(sys.modules["__main__"])
     if server.get("traceback") is not traceback and not isinstance(server.get("traceback"), _TracebackProxy):

@@ -84,7 +84,7 @@ def _place(way: Way) -> Place:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Guard against deleting Kubernetes objects that the current Pulumi run still declares (ADR 28).
+# Guard against deleting Kubernetes objects that the current Pulumi run still declares (ADR 0007).
 #
 # Our resources have fixed object names, and a create adopts existing objects. Pulumi can therefore create a resource
 # and then delete its predecessor, which names the same objects: under two URNs when a component moves to another

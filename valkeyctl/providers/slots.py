@@ -211,10 +211,10 @@ class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
     ) -> None:
         """`slots`: an explicit layout by shard number, `{"0": "0-5460", …}`, covering 0..16383 once; None lets the
         fewest slots move. `workload_revision`: any string that changes when the Pod templates do. `timeout_s`: deadline
-        of one `up` for this instance, put off while slots move (docs/adr/0129); Pulumi's custom timeouts do not reach a
+        of one `up` for this instance, put off while slots move (ADR 0003); Pulumi's custom timeouts do not reach a
         dynamic provider. `allow_data_loss`: a person's consent to give the slots of a shard whose every copy is gone to
         empty servers. `node_timeout_ms`: the `cluster-node-timeout` that the servers are configured with; with it, a
-        new cluster serves as soon as it is formed (docs/adr/0012), and a value that differs on a running server is set
+        new cluster serves as soon as it is formed (ADR 0009), and a value that differs on a running server is set
         back. `persistent`: the Pods have volumes, so that empty disks on all of them are a loss of data.
         `takeover_after_s`: when a majority of the primaries is gone, or silent for so long, the best copies take over
         without an election; None: never.

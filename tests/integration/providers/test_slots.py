@@ -328,7 +328,7 @@ def test_a_pod_that_fits_nowhere_ends_it_at_its_deadline_with_name_and_reason(sc
     assert "Insufficient cpu" in warnings[0]["message"]
     assert not scene.fake.objects[LEASE]["spec"]["holderIdentity"]
 
-    # With the Pod there, the next run completes it: under which ids is free, as nobody had slots (ADR 17).
+    # With the Pod there, the next run completes it: under which ids is free, as nobody had slots (ADR 0009).
     scene.publish()
     assert scene.create()["phase"] == "Ready"
     assert "failure" not in scene.status

@@ -22,7 +22,7 @@ REPLICAS_AT_PRIMARIES = ("+ping", "+replconf", "+psync", "+sync")
 
 
 def replica_user(place: Environment) -> str:
-    """As whom the servers of a dataset sign in to their primary: nobody else's server knows that user (ADR 134)."""
+    """As whom the servers of a dataset sign in to their primary: nobody else's server knows that user (ADR 0013)."""
     return f"_replica.{place.instance}.{place.namespace}"
 
 

@@ -14,7 +14,7 @@ from valkeyctl.kube.labels import CLUSTER, FAILOVER
 # The files that the server of this Pod starts with: the instance's settings, the users, and what only this Pod has.
 #
 # The password comes from a mounted Secret. It goes, as a hash or in a form in which no character has a meaning, into
-# files on a memory volume that only this user can read; it is never an argument or an environment variable (ADR 0037).
+# files on a memory volume that only this user can read; it is never an argument or an environment variable (ADR 0020).
 
 SERVER_FILE = "valkey.conf"
 FOLLOW_FILE = "follow"

@@ -19,7 +19,7 @@ from valkeyctl.dataplane.view import Role
 # only if a server that runs tells its own server so: where just disks know that another owns its slots by now, it would
 # serve until that one comes up, and lose what it took meanwhile.
 #
-# Everything here is pure: it judges tales, it neither asks nor acts. ADR 0050 tells why it judges so.
+# Everything here is pure: it judges tales, it neither asks nor acts. ADR 0012 tells why it judges so.
 
 Told = Mapping[Member, MemberStatus]
 """The other members that have told of themselves, each by its newest tale. Tales older than a second don't belong here:

@@ -74,7 +74,7 @@ class SentinelUserSync:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Introduces the user that replicas sign in as (ADR 134) to a primary that doesn't know it.
+# Introduces the user that replicas sign in as (ADR 0013) to a primary that doesn't know it.
 #
 # This repairs an `ACL DELUSER` on the primary. Otherwise its replicas could never authenticate again, and a rolling
 # update, which replaces the primary last, could not proceed.

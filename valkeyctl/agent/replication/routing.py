@@ -196,7 +196,7 @@ class RoleLabels:
 #
 # It writes them as soon as it is confirmed that its server is the primary, whenever the replicas in sync change, and
 # looks now and then whether they are still so. Where they name another member, it has its role confirmed after it has
-# read that: who was frozen, or cut off, doesn't know yet that it was replaced (ADR 131). The role labels of the Pods
+# read that: who was frozen, or cut off, doesn't know yet that it was replaced (ADR 0014). The role labels of the Pods
 # follow them. When its server has lost the role, it sends that one's clients away. An API server that doesn't answer
 # keeps it from all that, and nothing else.
 

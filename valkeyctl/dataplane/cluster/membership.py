@@ -266,7 +266,7 @@ def _was_taken_out(k: ClusterState, ghost: StaleNode) -> bool:
 # Touch nothing that belongs to somebody else, and part from it where nobody loses anything by that.
 #
 # Members can't shake off a stranger that lives: it introduces itself again, and a FORGET spreads to the strangers, who
-# then forget one another. So whoever of ours has nothing leaves them instead, and what has something stays (ADR 136).
+# then forget one another. So whoever of ours has nothing leaves them instead, and what has something stays (ADR 0009).
 
 PART = (
     "Nobody can tell whose slots count. First keep the two sides from each other's cluster bus (a NetworkPolicy, a "

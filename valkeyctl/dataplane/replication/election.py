@@ -186,7 +186,7 @@ def _answers(outcome: Unreachable | Absent) -> bool:
 # Who the primary is, or is to be: found by asking, never by ordinal, which only breaks ties.
 #
 # Where a server calls itself the primary, that is a decision somebody made, and it stays. Where none does, the one with
-# the most data becomes it; where that can't be told, a person is asked. ADR 0110 has the reasons.
+# the most data becomes it; where that can't be told, a person is asked. ADR 0013 has the reasons.
 
 CONSENT = "or set `allowDataLoss: true` for the instance"
 

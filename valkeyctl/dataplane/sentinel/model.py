@@ -11,7 +11,7 @@ from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Whom a Sentinel names. Imports nothing: agents need it early (ADR 51).
+# Whom a Sentinel names. Imports nothing: agents need it early (ADR 0011).
 
 PROMOTED = ("reconf_slaves", "update_config")
 """The states of a failover in which another server is the primary already."""
@@ -29,7 +29,7 @@ def named_by(told: Mapping[str, str], replicas: Sequence[Mapping[str, str]]) -> 
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Sentinels that ask in the wrong place, and stay there. Imports nothing: agents need it early (ADR 51).
+# Sentinels that ask in the wrong place, and stay there. Imports nothing: agents need it early (ADR 0011).
 
 #: Pings go out every second: who was silent for longer doesn't answer.
 REFUSAL_SILENT_MS = 2_500

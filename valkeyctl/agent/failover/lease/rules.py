@@ -1,4 +1,4 @@
-"""The decisions of Lease failover, as pure functions. ADR 0120 gives the safety argument."""
+"""The decisions of Lease failover, as pure functions. ADR 0015 gives the safety argument."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.primary_lease import HolderIdentity, PrimaryLease
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What arbiters do where the holder reaches the API server and none of the others: the role moves to these (ADR 0132).
+# What arbiters do where the holder reaches the API server and none of the others: the role moves to these (ADR 0015).
 #
 # The holder can't know whether its replicas are dead, or where they could take writes. So they say it, through the
 # Lease.
@@ -440,7 +440,7 @@ def stand_still(s: LeaseState) -> Action:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What an arbiter does next: a pure function of what it knows. ADR 0120 says why it is safe.
+# What an arbiter does next: a pure function of what it knows. ADR 0015 says why it is safe.
 #
 # Whoever wants to have its server take writes needs, in this order: the Lease in its own name by a write that went
 # well, the fence armed for less than others will wait from then on, no promise that it gave, and the word of nobody who

@@ -215,7 +215,7 @@ def facts_of(info: Mapping[str, str]) -> Mapping[str, str]:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Who is to be the primary: the rules of the data plane, asked with what the members' agents tell (ADR 0110, 0120).
+# Who is to be the primary: the rules of the data plane, asked with what the members' agents tell (ADR 0013, 0015).
 
 EndpointOf = Callable[[Member], Endpoint]
 """Under which name and address servers know a member."""

@@ -78,7 +78,7 @@ def test_never_two_writable_primaries(
     least_replicas: int | None,
     faults: list[tuple[str, int, int, float]],
 ) -> None:
-    """Also where no server refuses writes by itself: a primary is told to only once it has replicas (ADR 80)."""
+    """Also where no server refuses writes by itself: a primary is told to only once it has replicas (ADR 0019)."""
     world = World(members, seed, persistent=persistent, durations=durations, least_replicas=least_replicas)
     try:
         world.run(5.0)
