@@ -26,11 +26,12 @@ def written(pods: Pods, member: Member) -> bool:
     return "aof_rewrite_in_progress:0" in told and "aof_rewrite_scheduled:0" in told
 
 
-def empty(pods: Pods, member: Member, part: str) -> None:
-    """Take away what is in a folder of a Pod's."""
-    folder = pods.pods[member].folder / part
-    shutil.rmtree(folder)
-    folder.mkdir()
+def empty(pods: Pods, member: Member, *volumes: str) -> None:
+    """Delete the contents of these volumes of a Pod."""
+    for volume in volumes:
+        folder = pods.pods[member].folder / volume
+        shutil.rmtree(folder)
+        folder.mkdir()
 
 
 @pytest.mark.parametrize("lost", [True, False], ids=["its volume lost", "it comes late to another address"])
@@ -50,7 +51,7 @@ def test_a_replica_copies_nobody_but_its_primary(line: str, *, lost: bool) -> No
             for member in (OTHER, PRIMARY):
                 pods.pods[member].configure(pods.pods[member].settings)
         for member, pod in pods.pods.items():
-            empty(pods, member, "run")
+            empty(pods, member, "run", "run-kept")
             if lost or member != PRIMARY:
                 pod.start()
         if not lost:

@@ -31,7 +31,7 @@ def test_a_running_replica_copies_nobody_but_its_primary(line: str) -> None:
         pods.pods[TAKER].address, pods.pods[PRIMARY].address = pods.pods[PRIMARY].address, new_address()
         for member in (PRIMARY, NEXT, TAKER):
             pods.pods[member].configure(pods.pods[member].settings)
-            empty(pods, member, "run")
+            empty(pods, member, "run", "run-kept")
         pods.pods[TAKER].start()
         eventually(lambda: "master_link_status:up" in str(pods.ask(TAKER, "INFO", "replication")), pods)
         time.sleep(COPIED_S)
