@@ -40,12 +40,13 @@ if TYPE_CHECKING:
 # Sources must be valid Python 3.11. The tests compare the result for every bundled module with what `ast` parses.
 
 # A string literal without its prefix. A backslash keeps the next character from ending a string, even a raw one.
+# The groups must not be possessive: before 3.11.5, CPython mismatches a possessive group that contains a lookahead.
 _STRING = "|".join(
     (
-        r'"""(?:[^"\\]++|\\.|"(?!""))*+"""',
-        r"'''(?:[^'\\]++|\\.|'(?!''))*+'''",
-        r'"(?:[^"\\\n]++|\\.)*+"',
-        r"'(?:[^'\\\n]++|\\.)*+'",
+        r'"""(?:[^"\\]++|\\.|"(?!""))*"""',
+        r"'''(?:[^'\\]++|\\.|'(?!''))*'''",
+        r'"(?:[^"\\\n]++|\\.)*"',
+        r"'(?:[^'\\\n]++|\\.)*'",
     )
 )
 _TOKEN = re.compile(
