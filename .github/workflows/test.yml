@@ -24,11 +24,20 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
-      - uses: ./.github/actions/setup
+      - id: setup
+        uses: ./.github/actions/setup
+      - id: cluster
+        run: sudo --preserve-env env "PATH=$PATH" make local-cluster
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run
       - name: Make the cache and the results readable
         if: always()
         run: sudo chown -R "$USER" "$RUNNER_TEMP" .
+      # Only this job saves the cache, and only once it is complete: an entry cannot be overwritten.
+      - if: always() && steps.cluster.outcome == 'success' && steps.setup.outputs.cache-key != ''
+        uses: actions/cache/save@v4
+        with:
+          path: ${{ runner.temp }}/cache/valkey-local
+          key: ${{ steps.setup.outputs.cache-key }}
       - uses: actions/upload-artifact@v4
         if: failure()
         with: {name: results, path: tests/.results, include-hidden-files: true}
@@ -41,7 +50,10 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - id: list
-        run: echo "parts=$(make -s list-parts | jq --raw-input --null-input --compact-output '[inputs]')" >> "$GITHUB_OUTPUT"
+        shell: bash
+        run: |
+          parts=$(make -s list-parts | jq --raw-input --null-input --compact-output '[inputs]')
+          echo "parts=$parts" >> "$GITHUB_OUTPUT"
 
   test-full:
     needs: list-parts
@@ -57,9 +69,9 @@ jobs:
       - uses: actions/checkout@v5
       - uses: ./.github/actions/setup
       - run: sudo --preserve-env env "PATH=$PATH" make test-full PART="$PART"
-      - name: Make the cache and the results readable
-        if: always()
-        run: sudo chown -R "$USER" "$RUNNER_TEMP" .
+      - name: Make the results readable
+        if: failure()
+        run: sudo chown -R "$USER" .
       - uses: actions/upload-artifact@v4
         if: failure()
         with: {name: "results-${{ matrix.part }}", path: tests/.results, include-hidden-files: true}

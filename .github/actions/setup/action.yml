@@ -1,6 +1,11 @@
 name: setup
 description: Install Python and Go, and restore the tools and images of the local cluster.
 
+outputs:
+  cache-key:
+    description: The key under which to save the cache, or an empty string if the cache is up to date.
+    value: ${{ steps.cache.outputs.cache-hit != 'true' && steps.cache.outputs.cache-primary-key || '' }}
+
 runs:
   using: composite
   steps:
@@ -9,7 +14,8 @@ runs:
     - uses: actions/setup-go@v6
       with: {go-version: stable, cache: false}
     # Entries in the cache carry a hash of their own inputs, so an older cache is safe to start from.
-    - uses: actions/cache@v4
+    - id: cache
+      uses: actions/cache/restore@v4
       with:
         path: ${{ runner.temp }}/cache/valkey-local
         key: local-${{ runner.arch }}-${{ hashFiles('local/tools/**', 'local/toolchain/**', 'local/images/**') }}

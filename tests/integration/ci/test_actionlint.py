@@ -1,4 +1,4 @@
-"""The example GitHub Actions workflow, checked with actionlint, which is built on first use."""
+"""The GitHub Actions workflows, checked with actionlint, which is built on first use."""
 
 import subprocess
 from pathlib import Path
@@ -7,7 +7,7 @@ import pytest
 
 from local.progress import Progress
 from local.toolchain import build, golang, recipes
-from tests.unit.ci.test_examples import GITHUB
+from tests.unit.ci.test_examples import CHECKOUT, GITHUB
 
 
 @pytest.fixture(scope="module")
@@ -24,8 +24,9 @@ def lint(actionlint: Path, workflow: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
 
 
-def test_actionlint_accepts_the_workflow(actionlint: Path) -> None:
-    done = lint(actionlint, GITHUB)
+@pytest.mark.parametrize("workflow", [GITHUB, CHECKOUT / ".github/workflows/test.yml"], ids=["example", "own"])
+def test_actionlint_accepts_the_workflow(actionlint: Path, workflow: Path) -> None:
+    done = lint(actionlint, workflow)
     assert (done.returncode, done.stdout) == (0, "")
 
 
