@@ -1,5 +1,6 @@
 """Actions and checks that several journeys share. They work on every topology."""
 
+import signal
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -94,6 +95,7 @@ def kill_update(stack: Stack, when: Callable[[str], bool]) -> None:
     running = stack.start("up", "--yes", "--skip-preview")
     running.until(when, timeout_s=2 * TIMEOUT_S)
     running.kill()
+    assert running.process.returncode == -signal.SIGKILL, "the update ended before it could be killed"
     stack.cancel()
 
 
@@ -123,7 +125,7 @@ def change_settings(deployment: Deployment[Any]) -> None:
 def change_password(deployment: Deployment[Any]) -> None:
     """Change the password Secrets. The servers must accept both passwords, with no restart or client error."""
     stack, before = deployment.stack, process_ids(deployment)
-    outputs = stack.outputs()
+    outputs, old_primaryauth = stack.outputs(), config_values(deployment, "primaryauth")
     with deployment.writing(wait=1, must_recover=True) as records:
         for instance in deployment.each:
             secret, key = outputs[instance.name]["secretName"], outputs[instance.name]["secretKey"]
@@ -142,7 +144,12 @@ def change_password(deployment: Deployment[Any]) -> None:
     for instance in deployment.each:
         instance.client.remove()
         instance.client.start()  # A new Pod reads the new password; a mounted Secret would lag behind.
-    # Replicas have to authenticate again. The caller checks that they do.
+    eventually(
+        "every server has a new primaryauth",
+        lambda: config_values(deployment, "primaryauth").isdisjoint(old_primaryauth),
+        timeout_s=TIMEOUT_S,
+    )
+    # Replicas have to authenticate again, with the new password. The caller checks that they do.
     on_every_server(deployment, "CLIENT KILL TYPE replica")
 
 
@@ -176,10 +183,12 @@ def upgrade(deployment: Deployment[Any]) -> Result:
 
 
 def attempt_downgrade(deployment: Deployment[Any]) -> None:
-    """Preview a return to 8.1, which cannot read the RDB format of 9.1. The preview must fail."""
-    deployment.change(version="8.1")
-    assert_refused(deployment.stack.run("preview", expect=None), "8.1.8", "9.1")
-    deployment.change(version="9.1")
+    """Preview a return to 8.1, which cannot read the RDB format of 9.1. Each instance must fail the preview."""
+    stack = deployment.stack
+    for instance in deployment.each:
+        stack.merge(instance.name, version="8.1")
+        assert_refused(stack.run("preview", expect=None), "8.1.8", "9.1")
+        stack.merge(instance.name, version="9.1")
 
 
 def pause_and_resume(deployment: Deployment[Any], kube: Kube) -> None:

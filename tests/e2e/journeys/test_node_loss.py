@@ -63,8 +63,9 @@ def is_ready(pod: Object) -> bool:
 def test_every_instance_has_a_primary_on_the_node(deployment: Deployment[Any]) -> None:
     cluster, *groups = deployment.each
     for instance in groups:
-        (pod,) = on_lost_node(instance)
-        deployment.stack.merge(instance.name, primary=int(pod[-1]))
+        pods = list(on_lost_node(instance))
+        assert len(pods) == 1, f"the default anti-affinity should put one Pod of {instance.name} on each node: {pods}"
+        deployment.stack.merge(instance.name, primary=int(pods[0][-1]))
     deployment.apply()
     for instance in deployment.each:
         instance.ready()
