@@ -13,9 +13,9 @@ endif
 .PHONY: help venv up down env status policy check format golden constraints docs
 
 help:  ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
-venv:  # the Python environment; nothing to do when it is current
+venv:  ## create or update the Python environment in .venv
 	@./local/venv.sh
 
 up: venv  ## tools, local Kubernetes, `pulumi up` of the local stack, and how to connect

@@ -15,7 +15,8 @@ E2E = $(PYTEST) --timeout=900
 .PHONY: test test-full list-parts local-cluster $(addprefix test-,$(SUITES) $(PARTS))
 $(addprefix test-,$(SUITES) $(PARTS)): venv
 
-test:  ## the tests for every change: unit, core and journeys (about 30 minutes)
+test:  ## the tests for every change: unit, core, journeys and node-loss (about 30 minutes)
+	$(if $(PART),$(error `make test` always runs whole. To run a part, use `make test-full PART=$(PART)`))
 	@$(MAKE) --keep-going $(addprefix test-,$(SUITES))
 
 test-full:  ## all other tests (several hours); PART=… runs one of the parts that `make list-parts` prints
@@ -25,7 +26,7 @@ test-full:  ## all other tests (several hours); PART=… runs one of the parts t
 list-parts:  ## print the parts of `make test-full`
 	@printf '%s\n' $(PARTS)
 
-local-cluster: venv
+local-cluster: venv  ## create or repair the local Kubernetes cluster, without deploying a stack
 	@$(PY) -m local up
 
 # --- make test --------------------------------------------------------------------------------------------------------

@@ -50,7 +50,7 @@ def _sandbox(node: pytest.Item | pytest.Collector, kube: Kube, folder: Path, lab
     finally:
         try:
             if why := node.stash.get(_FAILED, ""):
-                sandbox.keep(why)
+                print(f"Logs and Kubernetes objects of the failure: {sandbox.keep(why)}")  # noqa: T201
         finally:
             sandbox.close()
 
