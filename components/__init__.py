@@ -1,4 +1,12 @@
-"""Components: Valkey in any Pulumi program. Installed as `valkey_components`."""
+"""Pulumi components that run Valkey on Kubernetes, for use in any Pulumi program. Installed as `valkey_components`.
+
+`ValkeyCluster` is a sharded cluster. `ValkeyReplica` and `ValkeyFailover` are one primary with its replicas, with Lease
+failover and Sentinel failover respectively. `ValkeySentinel` is a set of Sentinels that several instances can share.
+
+Each component takes a frozen pydantic model of arguments, such as `ClusterArgs(shards=3)`, which raises
+`pydantic.ValidationError` if a value is invalid. See docs/how-to/use-components.md for examples, and
+docs/reference/stack-config.md for all fields.
+"""
 
 from valkeyctl.providers import Connection, Namespace
 

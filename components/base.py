@@ -35,26 +35,26 @@ if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import VolumeArgsDict, VolumeMountArgsDict
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What a component is called by Pulumi, and who owns what it makes.
+# Type token, owner and revision of a component.
 
 
 def component_type(architecture: str) -> str:
-    """The type of the component, in Pulumi's words."""
+    """Return the Pulumi type token of the component for a topology, such as `valkey:index:Cluster`."""
     return f"valkey:index:{architecture.title()}"
 
 
 def owner_of(name: str) -> str:
-    """Who owns what a component of this name makes: `<organization>/<project>/<stack>/<name>`."""
+    """Return the owner annotation of the objects of component `name`: `<organization>/<project>/<stack>/<name>`."""
     return f"{pulumi.get_organization()}/{pulumi.get_project()}/{pulumi.get_stack()}/{name}"
 
 
 def revision_of(template: Any) -> str:
-    """A short text that changes when a Pod template does."""
+    """Return a hash of a Pod template, as 16 hexadecimal digits."""
     return sha256(json.dumps(template, sort_keys=True).encode()).hexdigest()[:16]
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What the components of all architectures have in common: the objects around the Pods, and the Pods' workloads.
+# Child resources that all topologies share.
 
 PASSWORD_KEY = "password"  # noqa: S105 - the key in a Secret
 
@@ -62,10 +62,19 @@ Args = ClusterArgs | ReplicaArgs | FailoverArgs
 
 
 class ValkeyInstance(pulumi.ComponentResource):
-    """The base of the components. A subclass says how many shards there are, and what becomes of them in the end.
+    """Base class of `ValkeyCluster`, `ValkeyReplica` and `ValkeyFailover`.
 
-    `name` is the instance's. Its objects in Kubernetes are called `<name>-…`, so it is a DNS label of at most 47
-    characters.
+    A subclass sets the number of shards, and creates the dynamic resource that reconciles the Valkey servers. The
+    outputs reflect the last `pulumi up`.
+
+    Attributes:
+        namespace: Namespace of the instance.
+        phase: Overall state, such as `Ready`, `Degraded` or `Paused`.
+        conditions: Health conditions, with reasons.
+        endpoints: Addresses for clients: `host`, `port`, a `uri` without the password, and topology-specific keys.
+        secret_name: Name of the Secret that contains the password.
+        secret_key: Key of the password in that Secret.
+        server_version: Version that the servers report.
     """
 
     namespace: pulumi.Output[str]
@@ -77,11 +86,11 @@ class ValkeyInstance(pulumi.ComponentResource):
     server_version: pulumi.Output[str]
 
     def __init__(self, architecture: str, name: str, args: Args, opts: ResourceOptions | None, *, shards: int) -> None:
-        """Raises pulumi.RunError when `name` can't name an instance."""
+        """Register the component. Raises pulumi.RunError if `name` or the name of the password Secret is invalid."""
         if problem := instance_name_problem(name):
             raise pulumi.RunError(f"{name!r} can't name a Valkey instance: {problem}")
-        for wrong in rules.secret_problem(name, args):
-            raise pulumi.RunError(f"instance {name}: {wrong.reason}")
+        for violation in rules.secret_problem(name, args):
+            raise pulumi.RunError(f"instance {name}: {violation.reason}")
         super().__init__(component_type(architecture), name, {}, opts)
         if warning := rules.unbounded(name, args):
             pulumi.log.warn(warning, self)
@@ -98,7 +107,7 @@ class ValkeyInstance(pulumi.ComponentResource):
         self._password = args.auth.password_secret or SecretKey(name=self._names.secret, key=PASSWORD_KEY)
 
     def _tell(self, brought_about: SlotAssignment | PrimaryAssignment) -> None:
-        """Takes the outputs that all instances have from the resource that makes Valkey what is declared."""
+        """Set the outputs that all topologies share, from the spec and the resource that reconciles the servers."""
         self.namespace = pulumi.Output.from_input(self._settings.namespace)
         self.phase = brought_about.phase
         self.conditions = brought_about.conditions
@@ -109,7 +118,7 @@ class ValkeyInstance(pulumi.ComponentResource):
 
     @property
     def summary(self) -> Mapping[str, pulumi.Output[Any]]:
-        """All outputs under the names that a stack exports. No password is among them, only where it is."""
+        """All outputs, keyed by their stack export names. They include the password's Secret, never the password."""
         return {
             "namespace": self.namespace,
             "phase": self.phase,
@@ -129,9 +138,9 @@ class ValkeyInstance(pulumi.ComponentResource):
     _below = below
 
     def _prepare(self, opts: ResourceOptions | None, **more: Any) -> Preflight:
-        """What the program says the component depends on (its namespace, say), its first resource depends on.
+        """Create the `Preflight` resource, with `more` as its topology-specific inputs.
 
-        `more`: what the architecture has to say beside.
+        All other children depend on it, so it carries the component's `depends_on`, such as the namespace.
         """
         args = self._settings
         return Preflight(
@@ -146,7 +155,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             storage=statefulset.storage_of(args.persistence),
             persistent=keeps_data(args),
             settings=settings_input(args)["live"],
-            # Our own defaults need no trial: the tests start the servers with them.
+            # The default settings need no dry run, because the tests start servers with them.
             start={"image": args.server_image, "settings": settings_input(args)["restart"]} if args.config else None,
             trial_placement=of_a_trial(args) if args.config else None,
             version=version_label(args.server_image),
@@ -162,14 +171,14 @@ class ValkeyInstance(pulumi.ComponentResource):
         )
 
     def _certified(self) -> tls.Certified:
-        """For whom the certificates have to speak, and for whom they should."""
+        """Return the DNS names that the TLS certificate must cover (Pods) and should cover (Services)."""
         names = self._names
         shards, ordinals = range(self._shards), range(self._settings.replicas + 1)
         pods = [f"{names.workload(shard)}-{ordinal}.{names.headless}" for shard in shards for ordinal in ordinals]
         return tls.Certified(pods, [names.service])
 
     def _objects(self) -> list[tuple[str, str, str]]:
-        """Every object that this component writes by itself: API version, kind, name."""
+        """Return the API version, kind and name of each Kubernetes object that the child resources create."""
         names, args = self._names, self._settings
         objects = [
             ("v1", "ConfigMap", names.config_map),
@@ -191,9 +200,9 @@ class ValkeyInstance(pulumi.ComponentResource):
         return objects
 
     def _surroundings(self, prepare: Preflight) -> list[pulumi.Resource]:
-        """What is there before the first Pod."""
+        """Create the resources that must exist before the first Pod."""
         names, metadata = self._names, self._identity.metadata
-        first = self._below(prepare, provider=self._access.objects)
+        opts = self._below(prepare, provider=self._access.objects)
         resources: list[pulumi.Resource] = [
             kubernetes.core.v1.ConfigMap(
                 names.config_map,
@@ -205,30 +214,30 @@ class ValkeyInstance(pulumi.ComponentResource):
                 names.headless,
                 metadata=metadata(names.headless, annotations=NO_WAIT),
                 spec=headless_spec(self._instance),
-                opts=first,
+                opts=opts,
             ),
             kubernetes.core.v1.Service(
                 names.service,
                 metadata=metadata(names.service, annotations=NO_WAIT),
                 spec=service_spec(self._instance),
-                opts=first,
+                opts=opts,
             ),
             kubernetes.policy.v1.PodDisruptionBudget(
-                names.service, metadata=metadata(names.service), spec=budget_spec(self._instance), opts=first
+                names.service, metadata=metadata(names.service), spec=budget_spec(self._instance), opts=opts
             ),
             kubernetes.networking.v1.NetworkPolicy(
                 names.service,
                 metadata=metadata(names.service),
                 spec=policy_spec(self._instance),
-                opts=first,
+                opts=opts,
             ),
-            *self._agents_own(prepare),
+            *self._agent_resources(prepare),
         ]
         if self._settings.auth.password_secret is None:
-            resources.append(self._generated(names.secret, PASSWORD_KEY, prepare))
+            resources.append(self._generated_password(names.secret, PASSWORD_KEY, prepare))
         return resources
 
-    def _generated(self, secret: str, key: str, *after: pulumi.Resource) -> Password:
+    def _generated_password(self, secret: str, key: str, *after: pulumi.Resource) -> Password:
         return Password(
             secret,
             connection=self._access.connection,
@@ -241,13 +250,13 @@ class ValkeyInstance(pulumi.ComponentResource):
         )
 
     def _allowed(self) -> Sequence[Rule]:
-        """What the agents may do."""
+        """Return the RBAC rules of the agent."""
         raise NotImplementedError
 
-    def _agents_own(self, prepare: Preflight) -> list[pulumi.Resource]:
-        """The agents' code, their account, and what it may do."""
+    def _agent_resources(self, prepare: Preflight) -> list[pulumi.Resource]:
+        """Create the ConfigMap with the agent bundle, and the agent's ServiceAccount, Role and RoleBinding."""
         names, args = self._names, self._settings
-        metadata, first = self._identity.metadata(names.agent), self._below(prepare, provider=self._access.objects)
+        metadata, opts = self._identity.metadata(names.agent), self._below(prepare, provider=self._access.objects)
         return [
             AgentCode(
                 names.agent,
@@ -260,24 +269,24 @@ class ValkeyInstance(pulumi.ComponentResource):
                 opts=self._below(prepare),
             ),
             kubernetes.core.v1.ServiceAccount(
-                names.agent, metadata=metadata, automount_service_account_token=False, opts=first
+                names.agent, metadata=metadata, automount_service_account_token=False, opts=opts
             ),
             kubernetes.rbac.v1.Role(
-                names.agent, metadata=metadata, rules=rbac.policy_rules(self._allowed()), opts=first
+                names.agent, metadata=metadata, rules=rbac.policy_rules(self._allowed()), opts=opts
             ),
             kubernetes.rbac.v1.RoleBinding(
                 names.agent,
                 metadata=metadata,
                 role_ref=rbac.role_ref(names),
                 subjects=rbac.subjects(names, args.namespace),
-                opts=first,
+                opts=opts,
             ),
         ]
 
     def _workload(
         self, shard: int, prepare: Preflight, before: Sequence[pulumi.Resource]
     ) -> kubernetes.apps.v1.StatefulSet:
-        """The StatefulSet of a shard, with its claims before it."""
+        """Create the PVCs of a shard, and its StatefulSet, which depends on them and on `before`."""
         args, name = self._settings, self._names.workload(shard)
         pod = replace(self._pod(shard), revision=self._revision())
         return kubernetes.apps.v1.StatefulSet(
@@ -295,7 +304,7 @@ class ValkeyInstance(pulumi.ComponentResource):
         )
 
     def _pod(self, shard: int) -> ServerPod:
-        """What the Pods of a shard are made of."""
+        """Return the inputs of a shard's Pod template."""
         args = self._settings
         return ServerPod(
             names=self._names,
@@ -324,19 +333,19 @@ class ValkeyInstance(pulumi.ComponentResource):
         )
 
     def _environment(self) -> Mapping[str, str]:
-        """What agents and scripts are told beside what all are told."""
+        """Return the additional environment variables of the server and agent containers."""
         return tls.ENVIRONMENT if self._settings.tls else {}
 
     def _volumes(self) -> Sequence[VolumeArgsDict]:
-        """What the Pods mount beside."""
+        """Return the additional volumes of the Pods."""
         return [tls.volume(self._settings.tls)] if self._settings.tls else []
 
     def _mounts(self) -> Sequence[VolumeMountArgsDict]:
-        """What of it the servers see."""
+        """Return the additional volume mounts of the server container."""
         return [tls.MOUNT] if self._settings.tls else []
 
     def _agent_mounts(self) -> Sequence[VolumeMountArgsDict]:
-        """What of it the agents see."""
+        """Return the additional volume mounts of the agent container."""
         return self._mounts()
 
     def _claim_names(self, shard: int) -> list[str]:
@@ -357,5 +366,5 @@ class ValkeyInstance(pulumi.ComponentResource):
         ]
 
     def _revision(self) -> str:
-        """Changes when the Pod templates do, so that whoever rolls them looks again at which Pods are outdated."""
+        """Return a hash of the Pod template. A new value makes `pulumi up` run a rolling update of outdated Pods."""
         return revision_of(statefulset.pod_template(self._pod(0)))

@@ -21,36 +21,52 @@ from .manifests.rbac import rules as agent_rules
 
 
 class ValkeyCluster(ValkeyInstance):
-    """A Valkey cluster of `args.shards` shards, formed and healthy when its creation ends.
+    """A Valkey cluster of `args.shards` shards. Creation completes when the cluster is formed and healthy.
 
-    `name` is the instance's. Its objects in Kubernetes are called `<name>-…`, so it is a DNS label of at most 47
-    characters.
+    Child resources are created in this order, and deleted in reverse:
 
-    Order: `Preflight` refuses what belongs to others before anything is written; then password, files, Services,
-    policies, the agents' account and claims; then a StatefulSet and a guard for each shard; last the topology, which
-    returns when Valkey itself is right. Destroyed in reverse.
+    1. `Preflight`, which rejects objects of other owners before anything is written.
+    2. The password, ConfigMaps, Services, PodDisruptionBudget, NetworkPolicy, RBAC objects and PVCs.
+    3. A StatefulSet and a `ShardGuard` for each shard.
+    4. `SlotAssignment`, which reconciles membership, slots and roles.
+
+    See `ValkeyInstance` for the outputs that all topologies share.
+
+    Attributes:
+        layout: Map from shard to its slot ranges.
+        primaries: Map from shard to the name of its primary Pod.
     """
 
     layout: pulumi.Output[dict[str, str]]
     primaries: pulumi.Output[dict[str, str]]
 
     def __init__(self, name: str, args: ClusterArgs | None = None, opts: ResourceOptions | None = None) -> None:
-        """Raises pulumi.RunError when `name` can't name an instance."""
+        """Declare the cluster.
+
+        Args:
+            name: Instance name, a DNS label of at most 47 characters. It prefixes the Kubernetes object names.
+            args: The spec. Defaults to `ClusterArgs()`: three shards with one replica each.
+            opts: Pulumi resource options. A Kubernetes provider among them is used for the Kubernetes objects.
+
+        Raises:
+            pulumi.RunError: `name` is invalid, `args.auth.password_secret` has the name of the generated Secret, or the
+                Kubernetes provider has an unsupported setting.
+        """
         self._args = args or ClusterArgs()
         super().__init__(CLUSTER, name, self._args, opts, shards=self._args.shards)
         prepare = self._prepare(opts, shards=self._args.shards, slots=self._slots())
-        surroundings = self._surroundings(prepare)
-        shards = [self._shard(shard, prepare, surroundings) for shard in range(self._args.shards)]
-        topology = self._topology(prepare, [resource for shard in shards for resource in shard])
+        prerequisites = self._surroundings(prepare)
+        shards = [self._shard(shard, prepare, prerequisites) for shard in range(self._args.shards)]
+        assignment = self._slot_assignment(prepare, [resource for shard in shards for resource in shard])
 
-        self._tell(topology)
-        self.layout = topology.layout
-        self.primaries = topology.primaries
+        self._tell(assignment)
+        self.layout = assignment.layout
+        self.primaries = assignment.primaries
         self.register_outputs(self.summary)
 
     @property
     def summary(self) -> Mapping[str, pulumi.Output[Any]]:
-        """All outputs under the names that a stack exports. No password is among them, only where it is."""
+        """All outputs, keyed by their stack export names. They include the password's Secret, never the password."""
         return {**super().summary, "layout": self.layout, "primaries": self.primaries}
 
     def _allowed(self) -> Sequence[Rule]:
@@ -63,7 +79,7 @@ class ValkeyCluster(ValkeyInstance):
         )
 
     def _shard(self, shard: int, prepare: Preflight, before: Sequence[pulumi.Resource]) -> list[pulumi.Resource]:
-        """The StatefulSet of a shard, and the guard that must let it go after it."""
+        """Create the StatefulSet of a shard, and the guard that blocks its deletion while the shard holds data."""
         workload = self._workload(shard, prepare, before)
         guard = ShardGuard(
             self._names.workload(shard),
@@ -77,10 +93,10 @@ class ValkeyCluster(ValkeyInstance):
         return [workload, guard]
 
     def _slots(self) -> dict[str, str] | None:
-        """The layout, where a person wrote one."""
+        """Return the explicit slot layout, or None if the spec has none."""
         return {str(shard): slots for shard, slots in sorted(self._args.slots.items())} if self._args.slots else None
 
-    def _topology(self, prepare: Preflight, shards: Sequence[pulumi.Resource]) -> SlotAssignment:
+    def _slot_assignment(self, prepare: Preflight, shards: Sequence[pulumi.Resource]) -> SlotAssignment:
         args = self._args
         return SlotAssignment(
             self._instance,

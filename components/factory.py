@@ -17,21 +17,32 @@ Made = ValkeyCluster | ValkeyFailover | ValkeyReplica
 
 
 def make(name: str, args: Args, opts: ResourceOptions | None = None) -> Made:
-    """A `ValkeyCluster`, `ValkeyFailover` or `ValkeyReplica`. Raises as they do."""
+    """Create a `ValkeyCluster`, `ValkeyFailover` or `ValkeyReplica`, depending on the type of `args`.
+
+    Raises pulumi.RunError in the same cases as the component's constructor.
+    """
     if isinstance(args, ClusterArgs):
         return ValkeyCluster(name, args, opts)
     return ValkeyFailover(name, args, opts) if isinstance(args, FailoverArgs) else ValkeyReplica(name, args, opts)
 
 
 def make_all(instances: Mapping[str, Args], options: Callable[[str], ResourceOptions]) -> dict[str, Made]:
-    """One component for each of them, with its `options`. Raises as `make`.
+    """Create a component for each instance, and return the components by name in the order of `instances`.
 
-    Whoever is watched by Sentinels of another instance comes after these, and goes before them.
+    An instance that references the Sentinels of another one in `instances` depends on those Sentinels, so Pulumi
+    creates it after them and deletes it before them.
+
+    Args:
+        instances: Map from instance name to its arguments.
+        options: Function that returns the resource options for an instance name.
+
+    Raises:
+        pulumi.RunError: See `make`.
     """
-    made: dict[str, Made] = {}
+    components: dict[str, Made] = {}
     for name in sorted(instances, key=lambda name: watched_by(instances[name]) in instances):
-        owner, opts = made.get(watched_by(instances[name])), options(name)
+        owner, opts = components.get(watched_by(instances[name])), options(name)
         if isinstance(owner, ValkeyDataset) and owner.watchers is not None:
             opts = ResourceOptions.merge(opts, ResourceOptions(depends_on=[owner.watchers]))
-        made[name] = make(name, instances[name], opts)
-    return {name: made[name] for name in instances}
+        components[name] = make(name, instances[name], opts)
+    return {name: components[name] for name in instances}

@@ -21,44 +21,46 @@ from valkeyctl.kube.labels import (
     workload_name,
 )
 
-#: The controller labels Pods with `<statefulset>-<10 characters of a hash>`, and a label has at most 63 characters.
+#: The StatefulSet controller labels Pods with `<statefulset>-<10-character hash>`, and a label value has at most 63
+#: characters.
 MAX_WORKLOAD_NAME = 52
-#: Room for the largest shard number, so that an instance can grow to the most shards that a cluster may have.
+#: Leaves room for the highest shard number, so that any cluster can scale out to `MAX_SHARDS`.
 MAX_INSTANCE_NAME = MAX_WORKLOAD_NAME - len(f"-s{MAX_SHARDS - 1}")
 
-#: The same for `<name>-sentinel`.
+#: Maximum length of the name of an owner of Sentinels. Leaves room for the suffix `-sentinel`.
 MAX_SENTINEL_OWNER = MAX_WORKLOAD_NAME - len(sentinel_set_name(""))
 
-# RFC 1035, which is stricter than RFC 1123: a Service's name starts with a letter.
+# RFC 1035, which is stricter than RFC 1123: a Service name starts with a letter.
 _LABEL = re.compile(r"[a-z]([a-z0-9-]*[a-z0-9])?")
 _NAMESPACE = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")
 _SUBDOMAIN = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*")
 
-#: What labels and taints are called, and their values.
+#: Syntax of the name part of a label or taint key, and of a label or taint value.
 _QUALIFIED = re.compile(r"[A-Za-z0-9]([-\w.]*[A-Za-z0-9])?", re.ASCII)
 
 
 @dataclass(frozen=True)
 class Names:
-    """Names of the objects of one instance. Literal text, never an output: a name that is known only later makes
-    Pulumi replace what carries it.
+    """Names of the Kubernetes objects of one instance.
+
+    They are plain strings, never outputs, because Pulumi replaces a resource whose name is unknown.
     """
 
     instance: str
 
     @property
     def service(self) -> str:
-        """The Service that clients connect to; the disruption budget and the network policy have the same name."""
+        """The Service that clients connect to. The PodDisruptionBudget and the NetworkPolicy have the same name."""
         return self.instance
 
     @property
     def headless(self) -> str:
-        """The Service that gives each Pod its DNS name."""
+        """The headless Service that gives each Pod its DNS name."""
         return f"{self.instance}-headless"
 
     @property
     def config_map(self) -> str:
-        """The ConfigMap with the server's settings and the scripts."""
+        """The ConfigMap with the server settings and the scripts."""
         return config_name(self.instance)
 
     @property
@@ -68,41 +70,41 @@ class Names:
 
     @property
     def status(self) -> str:
-        """The ConfigMap that tells the status; the lifecycle writes it."""
+        """The status ConfigMap, which the dynamic providers and the agents write."""
         return status_name(self.instance)
 
     @property
     def declared(self) -> str:
-        """The ConfigMap that tells the agents what is declared; the lifecycle writes it."""
+        """The ConfigMap in which `pulumi up` publishes the desired state to the agents."""
         return declared_name(self.instance)
 
     @property
     def agent(self) -> str:
-        """The agents' account, its Role and the binding of the two, and the ConfigMap with the agent's code."""
+        """The agent's ServiceAccount, Role and RoleBinding, and the ConfigMap with the agent bundle."""
         return f"{self.instance}-agent"
 
     def workload(self, shard: int) -> str:
-        """The StatefulSet of a shard."""
+        """Return the name of a shard's StatefulSet."""
         return workload_name(self.instance, shard)
 
     @property
     def primary(self) -> str:
-        """The Service of a dataset's primary, and its EndpointSlice; the lifecycle and the agents write that."""
+        """The Service and EndpointSlice of a replication group's primary."""
         return primary_service_name(self.instance)
 
     @property
     def replicas(self) -> str:
-        """The same of its replicas."""
+        """The Service and EndpointSlice of a replication group's replicas."""
         return replicas_service_name(self.instance)
 
     def claim(self, shard: int, ordinal: int) -> str:
-        """The volume claim of a Pod: `<claim template>-<Pod>`, which is where its StatefulSet looks for it."""
+        """Return the name of a Pod's PVC: `<claim template>-<Pod>`, as the StatefulSet controller expects."""
         return f"data-{self.workload(shard)}-{ordinal}"
 
     def fixed(self, architecture: str = CLUSTER) -> Iterator[str]:
-        """Every name that the instance has or may grow to have, Pods and claims left out (they follow).
+        """Yield every object name that the instance has or can have later, except those of Pods and PVCs.
 
-        A dataset may come to have Sentinels, since it can be moved to that in place.
+        The Sentinel name is reserved for every replication group, because `replica` can change to `failover` in place.
         """
         yield from (self.service, self.headless, self.config_map, self.secret, self.agent, self.status, self.declared)
         if architecture == CLUSTER:
@@ -114,22 +116,22 @@ class Names:
 
 @dataclass(frozen=True)
 class SentinelNames:
-    """Names of the objects of a set of Sentinels; `name` is whom it belongs to."""
+    """Names of the Kubernetes objects of a set of Sentinels. `name` is the instance or component that owns the set."""
 
     name: str
 
     @property
     def everything(self) -> str:
-        """The StatefulSet, Service, disruption budget, network policy, ConfigMap and Secret."""
+        """The name shared by the StatefulSet, Service, PodDisruptionBudget, NetworkPolicy, ConfigMap and Secret."""
         return sentinel_set_name(self.name)
 
     def claim(self, ordinal: int) -> str:
-        """The volume claim of a Sentinel: `<claim template>-<Pod>`."""
+        """Return the name of a Sentinel's PVC: `<claim template>-<Pod>`."""
         return f"data-{self.everything}-{ordinal}"
 
 
 def instance_name_problem(name: str) -> str:
-    """Why `name` can't name an instance; "" when it can."""
+    """Return why `name` is not a valid instance name, or "" if it is valid."""
     if len(name) > MAX_INSTANCE_NAME:
         return (
             f"an instance's name has at most {MAX_INSTANCE_NAME} characters, this one has {len(name)} "
@@ -141,7 +143,7 @@ def instance_name_problem(name: str) -> str:
 
 
 def sentinel_name_problem(name: str) -> str:
-    """Why a set of Sentinels can't belong to `name`; "" when it can."""
+    """Return why `name` is not valid for the owner of a set of Sentinels, or "" if it is valid."""
     if len(name) > MAX_SENTINEL_OWNER:
         return (
             f"who has Sentinels has a name of at most {MAX_SENTINEL_OWNER} characters, this one has {len(name)} "
@@ -151,21 +153,21 @@ def sentinel_name_problem(name: str) -> str:
 
 
 def namespace_problem(name: str) -> str:
-    """Why `name` can't name a namespace; "" when it can."""
+    """Return why `name` is not a valid namespace name, or "" if it is valid."""
     if len(name) > 63 or not _NAMESPACE.fullmatch(name):
         return "a namespace's name is a DNS label: small letters, digits and hyphens, at most 63"
     return ""
 
 
 def object_name_problem(name: str) -> str:
-    """Why `name` can't name a Secret or a StorageClass; "" when it can."""
+    """Return why `name` is not a DNS subdomain name, as a Secret or StorageClass requires, or "" if it is one."""
     if len(name) > 253 or not _SUBDOMAIN.fullmatch(name):
         return "a name has small letters, digits, hyphens and dots, at most 253, a letter or a digit first and last"
     return ""
 
 
 def label_key_problem(key: str) -> str:
-    """Why `key` can't be the key of a label or a taint; "" when it can."""
+    """Return why `key` is not a valid label or taint key, or "" if it is valid."""
     prefix, slash, name = key.rpartition("/")
     if len(name) > 63 or not _QUALIFIED.fullmatch(name) or (slash and object_name_problem(prefix)):
         return "a label is written like disk or example.com/disk, with at most 63 characters after the slash"
@@ -173,19 +175,19 @@ def label_key_problem(key: str) -> str:
 
 
 def label_value_problem(value: str) -> str:
-    """The same of its value, which may be empty."""
+    """Return why `value` is not a valid label or taint value, or "" if it is valid. An empty value is valid."""
     if value and (len(value) > 63 or not _QUALIFIED.fullmatch(value)):
         return "a value has letters, digits, hyphens, dots and underscores, at most 63, a letter or digit at both ends"
     return ""
 
 
 def collisions(instances: Mapping[str, str]) -> Iterator[tuple[str, str, str]]:
-    """Pairs of instances of one namespace of which both have, or can grow to have, the same name: (one, other, name).
+    """Yield `(instance, other instance, object name)` for each pair of instances whose object names can collide.
 
-    `instances`: name → architecture. Compared whatever kind the object is: two things of one name that belong to two
-    instances would mislead people even where Kubernetes allows them.
+    `instances` maps the name of each instance in one namespace to its topology. Names are compared regardless of kind:
+    objects of two instances with the same name would be misleading even where Kubernetes allows them.
     """
     owned = {name: frozenset(Names(name).fixed(architecture)) for name, architecture in sorted(instances.items())}
-    for one, other in combinations(owned, 2):
-        if shared := owned[one] & owned[other]:
-            yield one, other, min(shared)
+    for first, second in combinations(owned, 2):
+        if shared := owned[first] & owned[second]:
+            yield first, second, min(shared)

@@ -14,18 +14,18 @@ import pulumi_kubernetes as kubernetes
 from valkeyctl.providers import Connection
 from valkeyctl.providers.pulumi_compat import ProviderInputs
 
-#: Constant, so that nothing is ever replaced because a kubeconfig changed: a renewed certificate, another file, a
-#: context that is pinned at last. A stack doesn't move to another cluster; that is a new stack.
+#: A constant, so that a kubeconfig change (a renewed certificate, another file, a newly pinned context) never makes
+#: Pulumi replace resources. A stack cannot move to another Kubernetes cluster; that requires a new stack.
 CLUSTER_IDENTIFIER = "valkey"
 
-#: Settings of a Kubernetes provider that the way to the Pods can't follow, with the reason.
-_REFUSED = {
+#: Kubernetes provider settings that the components do not support, each with the reason.
+_UNSUPPORTED_SETTINGS = {
     "cluster": "its Pods are reached by a context of the kubeconfig; name one that leads to that cluster",
     "renderYamlToDirectory": "objects in files have no Pods that could be Valkey",
     "enableServerSideApply: false": "volumes that were kept, and what a killed `pulumi up` made, couldn't be taken up",
 }
-_TEXTS = ("cluster", "context", "kubeconfig", "namespace")
-#: Arguments that travel as JSON: their names in the engine, and what holds where the program says nothing.
+_STRING_INPUTS = ("cluster", "context", "kubeconfig", "namespace")
+#: Provider inputs that the engine stores as JSON: Python name → (name in the engine, default).
 _ENCODED: Mapping[str, tuple[str, Any]] = {
     "delete_unreachable": ("deleteUnreachable", False),
     "kube_client_settings": ("kubeClientSettings", {}),
@@ -34,7 +34,15 @@ _ENCODED: Mapping[str, tuple[str, Any]] = {
 
 
 class ManagedProvider(kubernetes.Provider):
-    """A Kubernetes provider that changes ConfigMaps and Secrets in place, and whose behaviour no environment bends."""
+    """A Kubernetes provider with the settings that the components need, regardless of environment variables.
+
+    It uses server-side apply, updates ConfigMaps and Secrets in place, and has a constant cluster identifier, so that a
+    kubeconfig change replaces nothing. A component creates one unless the program passes a provider. Pass a shared one
+    to several components to run a single provider process.
+
+    Attributes:
+        connection: The kubeconfig and context of the provider. Components use it unless their arguments have one.
+    """
 
     def __init__(self, name: str, connection: Connection, opts: pulumi.ResourceOptions | None = None) -> None:
         self.connection = connection
@@ -42,20 +50,26 @@ class ManagedProvider(kubernetes.Provider):
         super().__init__(
             name,
             context=connection.context,
-            # An empty text means the ambient one. With None the SDK would put $KUBECONFIG's value into the state, which
-            # makes a change of every other machine that the program runs on, and breaks where it names several files.
+            # An empty string selects the default kubeconfig. With None, the SDK would store the value of $KUBECONFIG in
+            # the state, which causes a diff on every other machine and fails if it lists several files.
             kubeconfig="" if kubeconfig is None else pulumi.Output.secret(kubeconfig),
             cluster_identifier=CLUSTER_IDENTIFIER,
-            **_behaviour(),
+            **_fixed_settings(),
             opts=opts,
         )
 
 
 @dataclass(frozen=True)
 class Access:
-    """The ways of one instance: `objects` provides what it is made of, `files` its ConfigMaps; `connection` leads to
-    the Pods. `provider_id`: of a provider of the program's own that tells the `connection`; unknown in a preview that
-    would replace it. `cluster_identifier`: that of `objects`; None where it has none.
+    """The providers and the connection through which one instance accesses Kubernetes.
+
+    Attributes:
+        objects: Provider for the Kubernetes objects other than ConfigMaps.
+        files: Provider for ConfigMaps, which it updates in place.
+        connection: Connection that the dynamic resources use to reach the API server and the Pods.
+        provider_id: ID of the program's provider, if `connection` is derived from it. Unknown in a preview that would
+            replace that provider.
+        cluster_identifier: Cluster identifier of `objects`, or None if it has none.
     """
 
     objects: pulumi.ProviderResource
@@ -66,30 +80,37 @@ class Access:
 
 
 def access_of(component: pulumi.ComponentResource, name: str, connection: Connection | None) -> Access:
-    """The ways of the instance `name`.
+    """Select the providers and the connection for instance `name`.
 
-    A provider that the program gives its component is used as it is, and without a `connection` tells the way to the
-    Pods too. Its ConfigMaps go through a twin of it, since by default a Kubernetes provider replaces a ConfigMap whose
-    data changed: for a moment there would be none, under Pods that are just starting. Without a provider and a
-    `connection`, the stack config's `kubernetes:context` and `kubernetes:kubeconfig` hold, as for all else that the
-    program makes. Raises pulumi.RunError where objects would go elsewhere than where their Pods are looked for.
+    If the program passes a provider to the component, that provider is used, and `connection` defaults to its
+    kubeconfig and context. ConfigMaps use a copy of it that updates them in place: by default the provider replaces a
+    ConfigMap whose data changed, and a Pod that starts at that moment would find none.
+
+    Otherwise a `ManagedProvider` is created, and `connection` defaults to `kubernetes:context` and
+    `kubernetes:kubeconfig` from the stack config, like the program's other resources.
+
+    Raises pulumi.RunError if the provider has an unsupported setting, such as one that would create the objects in
+    another cluster than the connection reaches.
     """
     given = component.get_provider("kubernetes:core/v1:ConfigMap")
-    below = pulumi.ResourceOptions(parent=component)
+    child_opts = pulumi.ResourceOptions(parent=component)
     if given is None:
-        way = connection or _of_stack_config()
-        ours = ManagedProvider(f"{name}-kubernetes", way, below)
-        return Access(ours, ours, way)
+        effective_connection = connection or _connection_from_stack_config()
+        managed = ManagedProvider(f"{name}-kubernetes", effective_connection, child_opts)
+        return Access(managed, managed, effective_connection)
     if isinstance(given, ManagedProvider):
         return Access(given, given, connection or given.connection)
     if not isinstance(given, kubernetes.Provider):
-        # One that isn't of this program (a reference from another language) can't be read.
+        # The inputs of a provider reference from a program in another language cannot be read.
         return Access(given, given, connection or Connection(), cluster_identifier=None)
     inputs = ProviderInputs(given)
-    twin, identifier = _twin(inputs, f"{name}-kubernetes", below), _identifier_of(inputs)
+    config_map_provider, identifier = (
+        _config_map_provider(inputs, f"{name}-kubernetes", child_opts),
+        _identifier_of(inputs),
+    )
     if connection is not None:
-        return Access(given, twin, connection, cluster_identifier=identifier)
-    return Access(given, twin, _connection_of(inputs), given.id, identifier)
+        return Access(given, config_map_provider, connection, cluster_identifier=identifier)
+    return Access(given, config_map_provider, _connection_of(inputs), given.id, identifier)
 
 
 def below(
@@ -98,19 +119,19 @@ def below(
     provider: pulumi.ProviderResource | None = None,
     **more: Any,
 ) -> pulumi.ResourceOptions:
-    """Options of what a component is made of.
+    """Return the resource options for a child of `component`.
 
-    Objects (those with a `provider`) have fixed names. Where a person has one replaced (`pulumi up --replace`), it has
-    to go before its successor comes: else Pulumi deletes what it has just written.
+    Kubernetes objects, which are the children with a `provider`, have fixed names. On `pulumi up --replace` the old
+    object must therefore be deleted first; otherwise Pulumi would delete the object that it has just written.
     """
-    first = None if provider is None else True
+    delete_first = None if provider is None else True
     return pulumi.ResourceOptions(
-        parent=component, depends_on=list(depends_on), provider=provider, delete_before_replace=first, **more
+        parent=component, depends_on=list(depends_on), provider=provider, delete_before_replace=delete_first, **more
     )
 
 
-def _behaviour() -> dict[str, Any]:
-    """Arguments that would else come from the environment of whoever runs the program."""
+def _fixed_settings() -> dict[str, Any]:
+    """Return the provider settings that must not depend on the environment in which Pulumi runs."""
     return {
         "enable_config_map_mutable": True,
         "enable_secret_mutable": True,
@@ -120,48 +141,51 @@ def _behaviour() -> dict[str, Any]:
     }
 
 
-def _twin(inputs: ProviderInputs, name: str, opts: pulumi.ResourceOptions) -> kubernetes.Provider:
-    texts = {field: inputs.from_attribute(field) for field in _TEXTS}
+def _config_map_provider(inputs: ProviderInputs, name: str, opts: pulumi.ResourceOptions) -> kubernetes.Provider:
+    """Create a provider for the same cluster as the one with `inputs`, which updates ConfigMaps in place."""
+    strings = {field: inputs.from_attribute(field) for field in _STRING_INPUTS}
     encoded = {
-        field: inputs.from_engine(its_name).apply(partial(_decoded, otherwise=otherwise))
-        for field, (its_name, otherwise) in _ENCODED.items()
+        field: inputs.from_engine(engine_name).apply(partial(_decoded, otherwise=otherwise))
+        for field, (engine_name, otherwise) in _ENCODED.items()
     }
-    all_of_them: dict[str, Any] = {**_behaviour(), **texts, **encoded}
-    return kubernetes.Provider(name, cluster_identifier=CLUSTER_IDENTIFIER, **all_of_them, opts=opts)
+    arguments: dict[str, Any] = {**_fixed_settings(), **strings, **encoded}
+    return kubernetes.Provider(name, cluster_identifier=CLUSTER_IDENTIFIER, **arguments, opts=opts)
 
 
-def _of_stack_config() -> Connection:
+def _connection_from_stack_config() -> Connection:
     config = pulumi.Config("kubernetes")
     for key in ("cluster", "renderYamlToDirectory"):
-        _refuse(key, config.get(key))
+        _reject_if_set(key, config.get(key))
     return Connection(context=config.get("context"), kubeconfig=config.get_secret("kubeconfig"))
 
 
 def _connection_of(inputs: ProviderInputs) -> Connection:
-    def stated(field: str) -> Any:
+    def read_input(field: str) -> Any:
         return inputs.from_attribute(field).apply(_or_none)
 
-    followed = inputs.from_attribute("cluster").apply(partial(_refuse, "cluster"))
-    context = pulumi.Output.all(stated("context"), followed).apply(lambda both: both[0])
-    return Connection(context=context, kubeconfig=stated("kubeconfig"))
+    cluster_checked = inputs.from_attribute("cluster").apply(partial(_reject_if_set, "cluster"))
+    context = pulumi.Output.all(read_input("context"), cluster_checked).apply(lambda both: both[0])
+    return Connection(context=context, kubeconfig=read_input("kubeconfig"))
 
 
 def _identifier_of(inputs: ProviderInputs) -> pulumi.Output[str | None]:
-    """Its `cluster_identifier`. Raises pulumi.RunError where it can't make an instance."""
+    """Return the provider's `cluster_identifier`. The output fails with pulumi.RunError on an unsupported setting."""
 
     def identifier(told: Sequence[Any]) -> str | None:
-        identifier, by_server, folder = told
-        _refuse("renderYamlToDirectory", folder)
-        _refuse("enableServerSideApply: false", None if _decoded(by_server, otherwise=True) else "false")
+        identifier, server_side_apply, render_directory = told
+        _reject_if_set("renderYamlToDirectory", render_directory)
+        _reject_if_set("enableServerSideApply: false", None if _decoded(server_side_apply, otherwise=True) else "false")
         return identifier or None
 
     names = ("clusterIdentifier", "enableServerSideApply", "renderYamlToDirectory")
     return pulumi.Output.all(*map(inputs.from_engine, names)).apply(identifier)
 
 
-def _refuse(key: str, value: str | None) -> None:
+def _reject_if_set(key: str, value: str | None) -> None:
     if value:
-        raise pulumi.RunError(f"a Kubernetes provider with `{key}` can't make a Valkey instance: {_REFUSED[key]}")
+        raise pulumi.RunError(
+            f"a Kubernetes provider with `{key}` can't make a Valkey instance: {_UNSUPPORTED_SETTINGS[key]}"
+        )
 
 
 def _decoded(value: Any, otherwise: Any) -> Any:

@@ -35,18 +35,28 @@ if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import VolumeArgsDict, VolumeMountArgsDict
 
 # ----------------------------------------------------------------------------------------------------------------------
-# One dataset: what `ValkeyReplica` and `ValkeyFailover` have in common, so that one can become the other in place.
+# Base class of `ValkeyReplica` and `ValkeyFailover`.
 
-#: The number of its only shard.
+#: A replication group is modeled as a single shard with this number.
 SHARD = 0
 
 
 class ValkeyDataset(ValkeyInstance):
-    """The base of the two. Their children have the same names, and each component is aliased to the other's type.
+    """A replication group: one primary with its replicas. Base class of `ValkeyReplica` and `ValkeyFailover`.
 
-    Order: `Preflight` refuses what belongs to others before anything is written; then password, files, Services,
-    policies, the agents' account and claims; then the StatefulSet; last the dataset, which returns when Valkey itself
-    is right. Destroyed in reverse.
+    Both subclasses give their children the same names, and each has an alias to the other's type, so an instance can
+    change between them in place. Child resources are created in this order, and deleted in reverse:
+
+    1. `Preflight`, which rejects objects of other owners before anything is written.
+    2. The password, ConfigMaps, Services, PodDisruptionBudget, NetworkPolicy, RBAC objects, PVCs and any Sentinels.
+    3. The StatefulSet of the servers.
+    4. `PrimaryAssignment`, which reconciles the roles and the Sentinel monitoring.
+
+    See `ValkeyInstance` for the outputs that all topologies share.
+
+    Attributes:
+        primary: Name of the primary Pod after the last `pulumi up`.
+        watchers: The instance's own `ValkeySentinel`, or None if it has no Sentinels or references shared ones.
     """
 
     primary: pulumi.Output[str]
@@ -54,43 +64,42 @@ class ValkeyDataset(ValkeyInstance):
     def __init__(
         self, architecture: str, name: str, args: ReplicaArgs | FailoverArgs, opts: ResourceOptions | None
     ) -> None:
-        """Raises pulumi.RunError when `name` can't name an instance."""
+        """Create the child resources. Raises pulumi.RunError if `name` or the password Secret's name is invalid."""
         self._args = args
         self._architecture = architecture
-        super().__init__(architecture, name, args, _also_known(opts, architecture), shards=1)
+        super().__init__(architecture, name, args, _with_type_alias(opts, architecture), shards=1)
         prepare = self._prepare(
             opts, architecture=architecture, sentinels=self._sentinel(), sentinel_storage=self._sentinel_storage()
         )
-        surroundings = [*self._surroundings(prepare), *self._role_services(prepare)]
-        #: The Sentinels of its own; None where it has none.
-        self.watchers = watchers = self._watchers(prepare)
-        # Neither waits for the other to run; but where all are to rest, the Sentinels stop before the servers do.
-        workload = self._workload(SHARD, prepare, [*surroundings, *([watchers.workload] if watchers else [])])
-        dataset = self._dataset(prepare, workload, *([watchers.pods_run] if watchers else []))
+        prerequisites = [*self._surroundings(prepare), *self._role_services(prepare)]
+        self.watchers = sentinels = self._create_sentinels(prepare)
+        # The StatefulSets do not wait for each other's Pods. The dependency makes a pause stop the Sentinels first.
+        workload = self._workload(SHARD, prepare, [*prerequisites, *([sentinels.workload] if sentinels else [])])
+        assignment = self._primary_assignment(prepare, workload, *([sentinels.pods_run] if sentinels else []))
 
-        self._tell(dataset)
-        self.primary = dataset.primary
+        self._tell(assignment)
+        self.primary = assignment.primary
         self.register_outputs(self.summary)
 
     @property
     def summary(self) -> Mapping[str, pulumi.Output[Any]]:
-        """All outputs under the names that a stack exports. No password is among them, only where it is."""
+        """All outputs, keyed by their stack export names. They include the password's Secret, never the password."""
         return {**super().summary, "primary": self.primary}
 
     def _sentinel(self) -> Mapping[str, Any] | None:
-        """What is declared to the Sentinels; None where there are none."""
+        """Return the `sentinel` input of `PrimaryAssignment`, or None if the instance uses no Sentinels."""
         return None
 
     def _sentinel_storage(self) -> Mapping[str, Any] | bool | None:
-        """What each of its own Sentinels has of a volume: False for none; None where it has no Sentinels."""
+        """Return the storage of the instance's own Sentinels: False if they have no PVCs, None if there are none."""
         return None
 
-    def _watchers(self, prepare: Preflight) -> ValkeySentinel | None:  # noqa: ARG002
-        """The Sentinels that belong to the instance."""
+    def _create_sentinels(self, prepare: Preflight) -> ValkeySentinel | None:  # noqa: ARG002
+        """Create the instance's own Sentinels, if it has any."""
         return None
 
     def _environment(self) -> Mapping[str, str]:
-        """What agents and scripts are told beside what all are told."""
+        """Return the additional environment variables of the server and agent containers."""
         return {**super()._environment(), "VALKEY_ARCHITECTURE": self._architecture}
 
     def _certified(self) -> Certified:
@@ -109,7 +118,7 @@ class ValkeyDataset(ValkeyInstance):
         )
 
     def _role_services(self, prepare: Preflight) -> list[pulumi.Resource]:
-        """Where the primary is, and where the replicas are. Whom they lead to is written once it is known."""
+        """Create the Services of the primary and the replicas. `pulumi up` and the agents write the EndpointSlices."""
         return [
             kubernetes.core.v1.Service(
                 name,
@@ -120,7 +129,7 @@ class ValkeyDataset(ValkeyInstance):
             for name in (self._names.primary, self._names.replicas)
         ]
 
-    def _dataset(self, prepare: Preflight, *after: pulumi.Resource) -> PrimaryAssignment:
+    def _primary_assignment(self, prepare: Preflight, *after: pulumi.Resource) -> PrimaryAssignment:
         args = self._args
         handover = args.handover
         return PrimaryAssignment(
@@ -149,28 +158,38 @@ class ValkeyDataset(ValkeyInstance):
         )
 
 
-def _also_known(opts: ResourceOptions | None, architecture: str) -> ResourceOptions:
-    """The options, and the type that the component has after, or had before, an in-place move.
+def _with_type_alias(opts: ResourceOptions | None, architecture: str) -> ResourceOptions:
+    """Return `opts` with an alias to the component type of the other replication topology.
 
-    The engine takes a child by its parent's former type too, so that nothing is replaced and nothing deleted.
+    Children inherit the alias, so a change between `replica` and `failover` replaces none of the shared ones.
     """
     other = REPLICA if architecture == FAILOVER else FAILOVER
     return ResourceOptions.merge(opts, ResourceOptions(aliases=[Alias(type_=component_type(other))]))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# A primary with its replicas, that the agents fail over by themselves: a dataset without Sentinels.
+# The `replica` topology: Lease failover.
 
 
 class ValkeyReplica(ValkeyDataset):
-    """One dataset with `args.replicas` replicas; with none it is a single server.
+    """One primary with `args.replicas` replicas, and failover by the agents through a Kubernetes Lease.
 
-    `name` is the instance's. Its objects in Kubernetes are called `<name>-…`, so it is a DNS label of at most 47
-    characters. Clients write through the Service `<name>-rw` and read through `<name>-ro`.
+    With no replicas, it is a single server. Clients write through the Service `<name>-rw` and read through `<name>-ro`.
+    An instance can change to `ValkeyFailover` in place. See `ValkeyDataset` and `ValkeyInstance` for the outputs.
     """
 
     def __init__(self, name: str, args: ReplicaArgs | None = None, opts: ResourceOptions | None = None) -> None:
-        """Raises pulumi.RunError when `name` can't name an instance."""
+        """Declare the replication group.
+
+        Args:
+            name: Instance name, a DNS label of at most 47 characters. It prefixes the Kubernetes object names.
+            args: The spec. Defaults to `ReplicaArgs()`: one replica, with automatic failover.
+            opts: Pulumi resource options. A Kubernetes provider among them is used for the Kubernetes objects.
+
+        Raises:
+            pulumi.RunError: `name` is invalid, `args.auth.password_secret` has the name of a generated Secret, or the
+                Kubernetes provider has an unsupported setting.
+        """
         self._replica = args or ReplicaArgs()
         super().__init__(REPLICA, name, self._replica, opts)
 
@@ -180,48 +199,61 @@ class ValkeyReplica(ValkeyDataset):
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# A primary with its replicas, that Sentinels fail over.
+# The `failover` topology: Sentinel failover.
 
-_VOLUME = "sentinel"
-#: What a Sentinel remembers is a few kilobytes.
+_SENTINEL_VOLUME = "sentinel"
+#: Default size of a Sentinel's volume. Its state takes only a few kilobytes.
 STATE_SIZE = "64Mi"
-#: Of a set there are always so many. Pods are told of these alone, so that none is replaced when there are more or
-#: fewer; the rest is declared to the agents.
+#: Minimum size of a set of Sentinels. The Pod template lists only these Sentinels, so that scaling the set replaces no
+#: server Pod. The agents read the full list from the desired state.
 ALWAYS_THERE = 3
 
 
 class ValkeyFailover(ValkeyDataset):
-    """One dataset with `args.replicas` replicas, and the Sentinels that watch it unless `args.sentinel` refers to some.
+    """One primary with `args.replicas` replicas, and failover by Sentinel.
 
-    `name` is the instance's. Its objects in Kubernetes are called `<name>-…`, so it is a DNS label of at most 43
-    characters (47 where it refers to Sentinels of others). Clients write through the Service `<name>-rw` and read
-    through `<name>-ro`, or ask the Sentinels at `<name>-sentinel` for `<namespace>.<name>`.
+    The component creates its own Sentinels unless `args.sentinel.reference` names an existing set. Clients write
+    through the Service `<name>-rw` and read through `<name>-ro`. Sentinel-aware clients can instead query the
+    Sentinels' Service, `<name>-sentinel` for an own set, for the monitored name `<namespace>.<name>`.
+
+    An instance can change to `ValkeyReplica` in place. See `ValkeyDataset` and `ValkeyInstance` for the outputs.
     """
 
     def __init__(self, name: str, args: FailoverArgs | None = None, opts: ResourceOptions | None = None) -> None:
-        """Raises pulumi.RunError when `name` can't name an instance."""
+        """Declare the replication group and its Sentinels.
+
+        Args:
+            name: Instance name, a DNS label of at most 43 characters, or 47 with referenced Sentinels. It prefixes the
+                Kubernetes object names.
+            args: The spec. Defaults to `FailoverArgs()`: two replicas and three Sentinels.
+            opts: Pulumi resource options. A Kubernetes provider among them is used for the Kubernetes objects.
+
+        Raises:
+            pulumi.RunError: `name` or the Sentinel quorum is invalid, `args.auth.password_secret` has the name of a
+                generated Secret, or the Kubernetes provider has an unsupported setting.
+        """
         self._failover = args or FailoverArgs()
         settings = self._failover.sentinel
         if settings.reference is None and (problem := sentinel_name_problem(name)):
             raise pulumi.RunError(f"instance {name}: {problem}")
-        for wrong in quorum_problems(settings):
-            raise pulumi.RunError(f"instance {name}: sentinel.quorum = {wrong.value}: {wrong.reason}")
-        self._watching = SentinelNames(settings.owner_of(name))
+        for violation in quorum_problems(settings):
+            raise pulumi.RunError(f"instance {name}: sentinel.quorum = {violation.value}: {violation.reason}")
+        self._sentinel_names = SentinelNames(settings.owner_of(name))
         super().__init__(FAILOVER, name, self._failover, opts)
 
     @property
     def summary(self) -> Mapping[str, pulumi.Output[Any]]:
-        """All outputs under the names that a stack exports. No password is among them, only where it is."""
-        return {**super().summary, "sentinelSecretName": pulumi.Output.from_input(self._watching.everything)}
+        """All outputs, keyed by their stack export names. They include the Secrets' names, never a password."""
+        return {**super().summary, "sentinelSecretName": pulumi.Output.from_input(self._sentinel_names.everything)}
 
     def _sentinel(self) -> Mapping[str, Any]:
         settings, name, namespace = self._failover.sentinel, self._instance, self._failover.namespace
         members = range(settings.members)
         return {
-            "name": _there(namespace, partial(monitored_name, name)),
-            "set": self._watching.everything,
+            "name": _from_namespace(namespace, partial(monitored_name, name)),
+            "set": self._sentinel_names.everything,
             "namespace": None,
-            "hosts": [_there(namespace, partial(self._address, ordinal)) for ordinal in members],
+            "hosts": [_from_namespace(namespace, partial(self._address, ordinal)) for ordinal in members],
             "replicas": settings.members,
             "quorum": settings.votes,
             "any_quorum": settings.allow_small_quorum,
@@ -230,20 +262,21 @@ class ValkeyFailover(ValkeyDataset):
             "parallel_syncs": settings.parallel_syncs,
             "port": SENTINEL_PORT,
             "ids": {
-                str(n): _there(namespace, partial(sentinel_id, f"{self._watching.everything}-{n}")) for n in members
+                str(n): _from_namespace(namespace, partial(sentinel_id, f"{self._sentinel_names.everything}-{n}"))
+                for n in members
             },
-            "credentials": operator_of(self._watching, self._failover.tls),
-            "monitor_as": {**operator_of(self._watching, None), "user": SENTINEL},
+            "credentials": operator_of(self._sentinel_names, self._failover.tls),
+            "monitor_as": {**operator_of(self._sentinel_names, None), "user": SENTINEL},
             "own": settings.reference is None,
         }
 
     def _address(self, ordinal: int, namespace: str) -> str:
-        return f"{sentinel_host(self._watching.name, namespace, ordinal)}:{SENTINEL_PORT}"
+        return f"{sentinel_host(self._sentinel_names.name, namespace, ordinal)}:{SENTINEL_PORT}"
 
     def _sentinel_storage(self) -> Mapping[str, Any] | bool | None:
         return None if self._failover.sentinel.reference else storage_of(self._sentinel_persistence()) or False
 
-    def _watchers(self, prepare: Preflight) -> ValkeySentinel | None:
+    def _create_sentinels(self, prepare: Preflight) -> ValkeySentinel | None:
         if self._failover.sentinel.reference is not None:
             return None
         return ValkeySentinel(
@@ -254,7 +287,7 @@ class ValkeyFailover(ValkeyDataset):
         )
 
     def _sentinel_args(self) -> SentinelArgs:
-        """Sentinels of the servers' version, on volumes where the servers are, and on the same nodes."""
+        """Return the arguments of the own Sentinels. Image, persistence and scheduling default to the servers'."""
         args, own = self._failover, self._failover.sentinel
         return SentinelArgs(
             replicas=own.replicas,
@@ -268,7 +301,7 @@ class ValkeyFailover(ValkeyDataset):
         )
 
     def _sentinel_persistence(self) -> Persistence | None:
-        """What is said, and where nothing is, small volumes like those of the servers."""
+        """Return `sentinel.persistence` if it is set, and otherwise the servers' persistence with a small size."""
         own, data = self._failover.sentinel, self._failover.persistence
         if "persistence" in own.model_fields_set or data is None:
             return own.persistence
@@ -286,9 +319,9 @@ class ValkeyFailover(ValkeyDataset):
         return [
             *super()._volumes(),
             {
-                "name": _VOLUME,
+                "name": _SENTINEL_VOLUME,
                 "secret": {
-                    "secret_name": self._watching.everything,
+                    "secret_name": self._sentinel_names.everything,
                     "items": [{"key": OPERATOR_KEY, "path": "password"}],
                     "default_mode": 0o440,
                 },
@@ -296,25 +329,25 @@ class ValkeyFailover(ValkeyDataset):
         ]
 
     def _agent_mounts(self) -> Sequence[VolumeMountArgsDict]:
-        return [*super()._agent_mounts(), {"name": _VOLUME, "mount_path": SECRETS_DIR, "read_only": True}]
+        return [*super()._agent_mounts(), {"name": _SENTINEL_VOLUME, "mount_path": SECRETS_DIR, "read_only": True}]
 
     def _certified(self) -> Certified:
         own = self._failover.sentinel
-        # Those that it refers to show their own certificate, which others see to.
+        # Referenced Sentinels have their own certificate, which their owner checks.
         return (
             super()._certified()
             if own.reference
-            else super()._certified().beside(certified(self._watching, own.replicas))
+            else super()._certified().beside(certified(self._sentinel_names, own.replicas))
         )
 
     def _objects(self) -> list[tuple[str, str, str]]:
         if self._failover.sentinel.reference is not None:
             return super()._objects()
         persistent = self._sentinel_persistence() is not None
-        own = sentinel_objects(self._watching, self._failover.sentinel.replicas, persistent=persistent)
+        own = sentinel_objects(self._sentinel_names, self._failover.sentinel.replicas, persistent=persistent)
         return [*super()._objects(), *own]
 
 
-def _there(namespace: pulumi.Input[str], say: Callable[[str], str]) -> pulumi.Input[str]:
-    """What follows from the namespace: at once where it is known, so that a preview shows it."""
+def _from_namespace(namespace: pulumi.Input[str], say: Callable[[str], str]) -> pulumi.Input[str]:
+    """Apply `say` to the namespace. A plain string gives a plain result, so that a preview can show it."""
     return say(namespace) if isinstance(namespace, str) else pulumi.Output.from_input(namespace).apply(say)

@@ -28,10 +28,13 @@ from .provider import Access, access_of, below
 
 @dataclass(frozen=True)
 class OfInstance:
-    """Whose Sentinels they are, where an instance has its own.
+    """The context that a `ValkeyFailover` passes to its own Sentinels.
 
-    `prepare` has looked at the objects already, `access` is the instance's, and `paused` says whether it rests.
-    `timeout_s`: how long one `up` works on the instance at most.
+    Attributes:
+        prepare: The instance's `Preflight`, which also checks the objects of the Sentinels.
+        access: The instance's providers and connection.
+        paused: Whether the instance is paused, which also stops its Sentinels.
+        timeout_s: Time limit in seconds for one `pulumi up` of the instance.
     """
 
     prepare: Preflight
@@ -40,15 +43,24 @@ class OfInstance:
     timeout_s: int
 
 
-#: How long one `up` waits for a set by itself, in seconds.
+#: Time limit in seconds for one `pulumi up` of a standalone set of Sentinels.
 TIMEOUT_S = 600
 
 
 class ValkeySentinel(pulumi.ComponentResource):
-    """A set of `args.replicas` Sentinels, for one instance or for several in its namespace.
+    """A set of `args.replicas` Sentinels that can monitor several `ValkeyFailover` instances in its namespace.
 
-    Its objects in Kubernetes are called `<name>-sentinel`. Clients ask the Service of that name where a primary is,
-    with the password under `secret_key`. Whom the Sentinels monitor each instance says.
+    The set monitors nothing by itself: each instance registers with it through `sentinel.reference`. Its Kubernetes
+    objects are named `<name>-sentinel`.
+
+    Attributes:
+        namespace: Namespace of the Sentinels.
+        service: Name of the headless Service that clients query for the address of a primary.
+        port: Port of the Sentinels.
+        secret_name: Name of the Secret that contains the Sentinel passwords.
+        secret_key: Key of the client password in that Secret.
+        workload: The StatefulSet.
+        pods_run: The `SentinelMonitor` resource, which completes when all Sentinels respond.
     """
 
     namespace: pulumi.Output[str]
@@ -65,8 +77,16 @@ class ValkeySentinel(pulumi.ComponentResource):
         *,
         of: OfInstance | None = None,
     ) -> None:
-        """`of`: the instance that it belongs to, for that one to say. Raises pulumi.RunError when `name` can't name a
-        set of Sentinels.
+        """Declare the Sentinels.
+
+        Args:
+            name: Name by which instances reference the set, a DNS label of at most 43 characters.
+            args: The spec. Defaults to `SentinelArgs()`: three Sentinels without volumes.
+            opts: Pulumi resource options. A Kubernetes provider among them is used for the Kubernetes objects.
+            of: Internal. `ValkeyFailover` sets it for its own Sentinels.
+
+        Raises:
+            pulumi.RunError: `name` is invalid, or the Kubernetes provider has an unsupported setting.
         """
         if problem := sentinel_name_problem(name):
             raise pulumi.RunError(f"{name!r} can't name a set of Sentinels: {problem}")
@@ -97,8 +117,7 @@ class ValkeySentinel(pulumi.ComponentResource):
         self._pods = replace(pods, revision=revision_of(sentinel.pod_template(pods)))
         prepare = of.prepare if of else self._prepare(opts)
         self.workload = self._workload(prepare)
-        #: Ends when all Sentinels answer.
-        self.pods_run = self._sentinels(self.workload)
+        self.pods_run = self._monitor(self.workload)
 
         self.namespace = pulumi.Output.from_input(self._args.namespace)
         self.service = pulumi.Output.from_input(self._names.everything)
@@ -109,7 +128,7 @@ class ValkeySentinel(pulumi.ComponentResource):
 
     @property
     def summary(self) -> Mapping[str, pulumi.Output[Any]]:
-        """All outputs under the names that a stack exports. No password is among them, only where it is."""
+        """All outputs, keyed by their stack export names. They include the passwords' Secret, never a password."""
         return {
             "namespace": self.namespace,
             "service": self.service,
@@ -121,7 +140,7 @@ class ValkeySentinel(pulumi.ComponentResource):
     _below = below
 
     def _prepare(self, opts: ResourceOptions | None) -> Preflight:
-        """Refuses what belongs to others; what the program says the component depends on, this depends on."""
+        """Create the `Preflight` of a standalone set. It carries the component's `depends_on` for all children."""
         args = self._args
         objects = sentinel_objects(self._names, args.replicas, persistent=args.persistence is not None)
         return Preflight(
@@ -142,9 +161,9 @@ class ValkeySentinel(pulumi.ComponentResource):
         )
 
     def _workload(self, prepare: Preflight) -> kubernetes.apps.v1.StatefulSet:
-        """The StatefulSet, with all that is there before the first Pod."""
+        """Create the StatefulSet, and the resources that must exist before its first Pod."""
         name, pods = self._names.everything, self._pods
-        first = self._below(prepare, provider=self._access.objects)
+        child_opts = self._below(prepare, provider=self._access.objects)
         before: Sequence[pulumi.Resource] = [
             kubernetes.core.v1.ConfigMap(
                 name,
@@ -156,13 +175,13 @@ class ValkeySentinel(pulumi.ComponentResource):
                 name,
                 metadata=pods.metadata(name, NO_WAIT),
                 spec=sentinel.headless_spec(pods),
-                opts=first,
+                opts=child_opts,
             ),
             kubernetes.policy.v1.PodDisruptionBudget(
-                name, metadata=pods.metadata(name), spec=sentinel.budget_spec(pods), opts=first
+                name, metadata=pods.metadata(name), spec=sentinel.budget_spec(pods), opts=child_opts
             ),
             kubernetes.networking.v1.NetworkPolicy(
-                name, metadata=pods.metadata(name), spec=sentinel.policy_spec(pods), opts=first
+                name, metadata=pods.metadata(name), spec=sentinel.policy_spec(pods), opts=child_opts
             ),
             *self._passwords(prepare),
             *self._claims(prepare),
@@ -175,8 +194,8 @@ class ValkeySentinel(pulumi.ComponentResource):
         )
 
     def _passwords(self, prepare: Preflight) -> list[pulumi.Resource]:
-        """One for clients, and one for ourselves and the Sentinels among themselves: both in one Secret."""
-        made: list[pulumi.Resource] = []
+        """Generate two passwords in one Secret: one for clients, one for `pulumi up`, agents and peer Sentinels."""
+        passwords: list[pulumi.Resource] = []
         for key in (CLIENTS_KEY, OPERATOR_KEY):
             password = Password(
                 self._names.everything if key == CLIENTS_KEY else f"{self._names.everything}-{key}",
@@ -186,11 +205,11 @@ class ValkeySentinel(pulumi.ComponentResource):
                 key=key,
                 owner=self._owner,
                 labels=dict[str, pulumi.Input[str]](self._pods.labels),
-                # One after the other: the first makes the Secret.
-                opts=self._below(prepare, *made),
+                # Sequential, because the first password creates the Secret.
+                opts=self._below(prepare, *passwords),
             )
-            made.append(password)
-        return made
+            passwords.append(password)
+        return passwords
 
     def _claims(self, prepare: Preflight) -> list[pulumi.Resource]:
         persistence = self._args.persistence
@@ -206,7 +225,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             for name in map(self._names.claim, range(self._args.replicas))
         ]
 
-    def _sentinels(self, workload: pulumi.Resource) -> SentinelMonitor:
+    def _monitor(self, workload: pulumi.Resource) -> SentinelMonitor:
         return SentinelMonitor(
             self._names.everything,
             connection=self._access.connection,
@@ -224,17 +243,17 @@ class ValkeySentinel(pulumi.ComponentResource):
 
 
 def operator_of(names: SentinelNames, tls: Tls | None) -> dict[str, pulumi.Input[str] | None]:
-    """How `up` signs in at the Sentinels."""
+    """Return the `credentials` input with which `pulumi up` authenticates to the Sentinels."""
     return known({"user": OPERATOR, "secretName": names.everything, "key": OPERATOR_KEY}, tls)
 
 
 def certified(names: SentinelNames, replicas: int) -> Certified:
-    """For whom the certificates of a set have to speak: each of its members, and for clients all of them."""
+    """Return the DNS names that the TLS certificate of a set must cover (Pods) and should cover (the Service)."""
     return Certified([f"{names.everything}-{n}.{names.everything}" for n in range(replicas)], [names.everything])
 
 
 def sentinel_objects(names: SentinelNames, replicas: int, *, persistent: bool) -> list[tuple[str, str, str]]:
-    """Every object that a set is made of: API version, kind, name."""
+    """Return the API version, kind and name of each Kubernetes object of a set of Sentinels."""
     kinds = (
         ("v1", "ConfigMap"),
         ("v1", "Service"),
@@ -243,8 +262,8 @@ def sentinel_objects(names: SentinelNames, replicas: int, *, persistent: bool) -
         ("v1", "Secret"),
         ("apps/v1", "StatefulSet"),
     )
-    claimed = [names.claim(ordinal) for ordinal in range(replicas)] if persistent else []
+    claims = [names.claim(ordinal) for ordinal in range(replicas)] if persistent else []
     return [
         *((version, kind, names.everything) for version, kind in kinds),
-        *(("v1", "PersistentVolumeClaim", claim) for claim in claimed),
+        *(("v1", "PersistentVolumeClaim", claim) for claim in claims),
     ]

@@ -1,1 +1,1 @@
-"""The instance spec: pydantic models of what a user may write, and their validation."""
+"""The instance spec: pydantic models of the component arguments and the stack config, and their validation."""

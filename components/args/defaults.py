@@ -18,32 +18,32 @@ from .sentinel import OF_THEIR_PODS
 from .validation import Model, Path, Problem, fail, gathered, nearest, refuse, unknown_key
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Shared defaults under what an instance says itself, and which of the two a value came from.
+# Merging of `valkey:defaults` with an instance's own keys.
 
-#: Two words for one thing: who says one of them doesn't want the other's default.
-_INSTEAD = {"version": "image", "image": "version"}
+#: Mutually exclusive keys. An instance that sets one does not inherit the default of the other.
+_ALTERNATIVE_KEYS = {"version": "image", "image": "version"}
 
 
 def laid_over(defaults: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
-    """`own` over `defaults`: mappings key by key, everything else as a whole. `null` takes a default away."""
-    unwanted = {_INSTEAD[key] for key in own if key in _INSTEAD and own[key] is not None} - set(own)
-    return _merged({key: value for key, value in defaults.items() if key not in unwanted}, own)
+    """Merge `own` over `defaults`. Maps are merged recursively, other values replace, and `null` removes a default."""
+    overridden = {_ALTERNATIVE_KEYS[key] for key in own if key in _ALTERNATIVE_KEYS and own[key] is not None} - set(own)
+    return _merged({key: value for key, value in defaults.items() if key not in overridden}, own)
 
 
 def is_default(path: Path, defaults: object, own: object) -> bool:
-    """Whether what stands at `path` came from the defaults: they lead further along it than the instance does."""
+    """Return whether the value at `path` came from `defaults`, that is, they match more of the path than `own`."""
     return _depth(path, defaults) > _depth(path, own)
 
 
 def _merged(defaults: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
-    both = {
+    overrides = {
         key: _merged(cast("Mapping[str, Any]", defaults[key]), cast("Mapping[str, Any]", value))
         if isinstance(value, Mapping) and isinstance(defaults.get(key), Mapping)
         else value
         for key, value in own.items()
     }
-    taken_away = {key for key, value in own.items() if value is None and key in defaults}
-    return {key: value for key, value in {**defaults, **both}.items() if key not in taken_away}
+    removed = {key for key, value in own.items() if value is None and key in defaults}
+    return {key: value for key, value in {**defaults, **overrides}.items() if key not in removed}
 
 
 def _depth(path: Path, value: object) -> int:
@@ -55,9 +55,9 @@ def _depth(path: Path, value: object) -> int:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The architectures: what each takes in a stack config, and what of the shared defaults is meant for it.
+# The stack config model of each topology, and the defaults that apply to it.
 
-_WHICH = (
+_ARCHITECTURE_DESCRIPTION = (
     "Topology. `cluster`: several shards, each with a primary. `failover`: one primary, with Sentinel failover. "
     "`replica`: one primary with Lease failover, or a single server. An instance can change between `failover` and "
     "`replica` in place, but not from or to `cluster`."
@@ -73,33 +73,33 @@ class _Instance(Model):
 
 
 class ClusterInstance(ClusterSettings, _Instance):
-    """An instance that is a cluster."""
+    """A stack config instance with `architecture: cluster`."""
 
-    architecture: Literal["cluster"] = Field(default="cluster", description=_WHICH)
+    architecture: Literal["cluster"] = Field(default="cluster", description=_ARCHITECTURE_DESCRIPTION)
 
 
 class FailoverInstance(FailoverSettings, _Instance):
-    """An instance that is one dataset with Sentinels."""
+    """A stack config instance with `architecture: failover`: a replication group with Sentinel failover."""
 
-    architecture: Literal["failover"] = Field(description=_WHICH)
+    architecture: Literal["failover"] = Field(description=_ARCHITECTURE_DESCRIPTION)
 
 
 class ReplicaInstance(ReplicaSettings, _Instance):
-    """An instance that is one dataset without."""
+    """A stack config instance with `architecture: replica`: a replication group without Sentinels."""
 
-    architecture: Literal["replica"] = Field(description=_WHICH)
+    architecture: Literal["replica"] = Field(description=_ARCHITECTURE_DESCRIPTION)
 
 
 AnyInstance = ClusterInstance | FailoverInstance | ReplicaInstance
 InstanceArgs = ClusterArgs | FailoverArgs | ReplicaArgs
 
-#: Architecture → what its instances take.
+#: Topology → its stack config model.
 INSTANCES: Mapping[str, type[AnyInstance]] = {
     CLUSTER: ClusterInstance,
     FAILOVER: FailoverInstance,
     REPLICA: ReplicaInstance,
 }
-#: What belongs to one instance, and so can't be a default.
+#: Keys that are not allowed in `valkey:defaults`, each with the reason.
 OF_ONE_INSTANCE: Mapping[str, str] = {
     "slots": "a layout belongs to one instance; write it there",
     "primaries": "members belong to one instance; write it there",
@@ -109,32 +109,32 @@ OF_ONE_INSTANCE: Mapping[str, str] = {
 
 
 def keys_of(architecture: str) -> tuple[str, ...]:
-    """The keys that instances of an architecture take."""
+    """Return the stack config keys that a topology supports."""
     return tuple(str(field.alias) for field in INSTANCES[architecture].model_fields.values())
 
 
 def architecture_of(own: object, defaults: object = None) -> str:
-    """What an instance says that it is, as far as that is one; else what the defaults say; else a cluster.
+    """Return the topology of an unvalidated instance: its own `architecture`, or else that of `defaults`.
 
-    `null` is a word, too: it takes the default away.
+    Return `cluster` if neither has the key, or if the value is invalid or `null`.
     """
-    for said in (own, defaults):
-        if isinstance(said, Mapping) and "architecture" in said:
-            value = cast("Mapping[str, Any]", said)["architecture"]
+    for source in (own, defaults):
+        if isinstance(source, Mapping) and "architecture" in source:
+            value = cast("Mapping[str, Any]", source)["architecture"]
             return value if isinstance(value, str) and value in INSTANCES else CLUSTER
     return CLUSTER
 
 
 def with_defaults(defaults: Mapping[str, Any], instances: Mapping[str, Any]) -> dict[str, Any]:
-    """Each instance with the defaults under what it says itself. What isn't even a mapping is left for its validator.
+    """Return the instances with `defaults` merged in. An instance that is not a map is left for validation to reject.
 
-    A default that an architecture doesn't take is passed over for its instances, as long as there is an instance that
-    does take it: one that nobody takes is a mistake.
+    A default that a topology does not support is skipped, provided that another instance supports it. A default that no
+    instance supports is kept, so that validation reports it.
     """
     in_use = {architecture_of(own, defaults) for own in instances.values()}
     return {
         name: laid_over(
-            _without_pods_of_others(_meant_for(architecture_of(own, defaults), defaults, in_use), own),
+            _without_sentinel_pod_keys(_applicable_defaults(architecture_of(own, defaults), defaults, in_use), own),
             cast("Mapping[str, Any]", own),
         )
         if isinstance(own, Mapping)
@@ -143,28 +143,31 @@ def with_defaults(defaults: Mapping[str, Any], instances: Mapping[str, Any]) -> 
     }
 
 
-def _without_pods_of_others(defaults: Mapping[str, Any], own: object) -> Mapping[str, Any]:
-    """The defaults without what they say of Sentinels' Pods, for an instance that refers to a set of another one."""
+def _without_sentinel_pod_keys(defaults: Mapping[str, Any], own: object) -> Mapping[str, Any]:
+    """Drop the defaults for Sentinel Pods if the instance references Sentinels instead of creating its own."""
     shared = defaults.get("sentinel")
-    mine = cast("Mapping[str, Any]", own).get("sentinel") if isinstance(own, Mapping) else None
-    if not isinstance(shared, Mapping) or not isinstance(mine, Mapping) or not mine.get("reference"):
+    own_sentinel = cast("Mapping[str, Any]", own).get("sentinel") if isinstance(own, Mapping) else None
+    if not isinstance(shared, Mapping) or not isinstance(own_sentinel, Mapping) or not own_sentinel.get("reference"):
         return defaults
-    told = cast("Mapping[str, Any]", shared)
-    return {**defaults, "sentinel": {k: value for k, value in told.items() if k not in OF_THEIR_PODS or k in mine}}
+    entries = cast("Mapping[str, Any]", shared)
+    return {
+        **defaults,
+        "sentinel": {k: value for k, value in entries.items() if k not in OF_THEIR_PODS or k in own_sentinel},
+    }
 
 
-def _meant_for(architecture: str, defaults: Mapping[str, Any], in_use: Collection[str]) -> dict[str, Any]:
-    taken = keys_of(architecture)
+def _applicable_defaults(architecture: str, defaults: Mapping[str, Any], in_use: Collection[str]) -> dict[str, Any]:
+    supported = keys_of(architecture)
     others = {key for other in in_use for key in keys_of(other)}
-    meant = {key: value for key, value in defaults.items() if key in taken or key not in others}
-    config = meant.get("config")
+    applicable = {key: value for key, value in defaults.items() if key in supported or key not in others}
+    config = applicable.get("config")
     if isinstance(config, Mapping) and not INSTANCES[architecture].cluster_mode and CLUSTER in in_use:
-        told = cast("Mapping[Any, Any]", config)
-        meant["config"] = {name: value for name, value in told.items() if not _clusters_alone(str(name))}
-    return meant
+        entries = cast("Mapping[Any, Any]", config)
+        applicable["config"] = {name: value for name, value in entries.items() if not _is_cluster_only(str(name))}
+    return applicable
 
 
-def _clusters_alone(setting: str) -> bool:
+def _is_cluster_only(setting: str) -> bool:
     return bool(owned_reason(setting, cluster=False)) and not owned_reason(setting)
 
 
@@ -176,76 +179,80 @@ def _architecture_problem(value: object) -> str:
     return f"must be {', '.join(INSTANCES)}{hint or which}"
 
 
-def _foreign_keys(architecture: str, value: Mapping[str, Any]) -> dict[str, str]:
-    """Keys that the architecture doesn't take → why."""
-    taken = keys_of(architecture)
+def _unsupported_keys(architecture: str, value: Mapping[str, Any]) -> dict[str, str]:
+    """Return the keys of `value` that the topology does not support, each with the reason."""
+    supported = keys_of(architecture)
     reasons: dict[str, str] = {}
     for key in value:
-        takers = [other for other in INSTANCES if key in keys_of(other)]
-        if key in taken:
+        supported_by = [other for other in INSTANCES if key in keys_of(other)]
+        if key in supported:
             continue
-        if takers:
-            whose = " and ".join(f"architecture: {other}" for other in takers)
-            reasons[key] = f"is a key of {whose}, and this is architecture: {architecture}"
+        if supported_by:
+            topologies = " and ".join(f"architecture: {other}" for other in supported_by)
+            reasons[key] = f"is a key of {topologies}, and this is architecture: {architecture}"
         elif key in NOT_YET:
             reasons[key] = NOT_YET[key]
         elif owned := owned_reason(key, cluster=INSTANCES[architecture].cluster_mode):
             reasons[key] = f"is set by the component: {owned}"
         elif any(key in settings for settings in SETTINGS.values()):
-            # `timeout` is the clients', and below `config` it would end theirs: `timeoutSeconds` may be what is meant.
-            own = next((f"; the instance's own is {other}" for other in taken if other.startswith(key)), "")
+            # Also suggest a similar instance key. A user who writes `timeout` may mean `timeoutSeconds`, whereas
+            # `config.timeout` would disconnect idle clients.
+            own = next((f"; the instance's own is {other}" for other in supported if other.startswith(key)), "")
             reasons[key] = f"is a setting of the server: write it below `config`{own}"
         else:
-            reasons[key] = unknown_key(key, taken)
+            reasons[key] = unknown_key(key, supported)
     return reasons
 
 
 def _instance(value: object) -> AnyInstance:
-    """An instance of the architecture that it says. Everything that is wrong with it is told at once."""
+    """Validate an instance against the model of its topology, and report all problems in one ValidationError."""
     if isinstance(value, ClusterInstance | FailoverInstance | ReplicaInstance):
         return value
     if not isinstance(value, Mapping):
         fail("must be a mapping; `{}` is an instance with all defaults")
-    told = {str(key): one for key, one in cast("Mapping[Any, Any]", value).items()}
-    stated = told.get("architecture", CLUSTER)
+    entries = {str(key): item for key, item in cast("Mapping[Any, Any]", value).items()}
+    requested = entries.get("architecture", CLUSTER)
     problems: list[Problem] = []
-    if reason := _architecture_problem(stated):
-        # Which keys it may have follows from it: with a wrong one there is no telling what else is wrong.
-        refuse([Problem(("architecture",), stated, reason)])
-    architecture = str(stated)
-    for key, reason in _foreign_keys(architecture, told).items():
-        problems.append(Problem((key,), told[key], reason))
-    known = {key: one for key, one in told.items() if key in keys_of(architecture)}
+    if reason := _architecture_problem(requested):
+        # The topology determines the valid keys, so nothing else can be checked.
+        refuse([Problem(("architecture",), requested, reason)])
+    architecture = str(requested)
+    for key, reason in _unsupported_keys(architecture, entries).items():
+        problems.append(Problem((key,), entries[key], reason))
+    known = {key: item for key, item in entries.items() if key in keys_of(architecture)}
     try:
-        made = INSTANCES[architecture].model_validate(known, by_alias=True, by_name=False)
+        instance = INSTANCES[architecture].model_validate(known, by_alias=True, by_name=False)
     except ValidationError as error:
-        gathered(error, [*problems, *_hidden_behind(error, known, architecture)])
+        gathered(error, [*problems, *_masked_problems(error, known, architecture)])
     refuse(problems)
-    return made
+    return instance
 
 
-def _hidden_behind(error: ValidationError, known: Mapping[str, Any], architecture: str) -> list[Problem]:
-    """What is wrong with the keys that nothing was found at: rules about several are asked only where each is valid."""
-    wrong = {str(one["loc"][0]) for one in error.errors(include_url=False) if one["loc"]}
-    rest = {key: value for key, value in known.items() if key not in wrong}
+def _masked_problems(error: ValidationError, known: Mapping[str, Any], architecture: str) -> list[Problem]:
+    """Return the cross-key problems that `error` masks.
+
+    pydantic runs model validators only if every field is valid, so this validates again without the invalid keys.
+    """
+    invalid_keys = {str(item["loc"][0]) for item in error.errors(include_url=False) if item["loc"]}
+    rest = {key: value for key, value in known.items() if key not in invalid_keys}
     try:
         INSTANCES[architecture].model_validate(rest, by_alias=True, by_name=False)
     except ValidationError as more:
         found = more.errors(include_url=False)
         return [
-            Problem(one["loc"], one["input"], one["msg"])
-            for one in found
-            if one["type"] == "rule" and rules.holds_without(one["loc"], wrong)
+            Problem(item["loc"], item["input"], item["msg"])
+            for item in found
+            if item["type"] == "rule" and rules.holds_without(item["loc"], invalid_keys)
         ]
     return []
 
 
-#: One instance of Valkey, as a stack config declares it.
+#: The type of one entry of `valkey:instances`.
 Instance = Annotated[AnyInstance, PlainValidator(_instance)]
 
 
 def placed(instance: AnyInstance, **where: Any) -> InstanceArgs:
-    """The arguments of the component that an instance is made by: what is declared, and where."""
+    """Convert a stack config instance to component arguments. `where` supplies `namespace` and `connection`."""
     settings, args = _MADE_BY[instance.architecture]
     return args(**{field: getattr(instance, field) for field in settings.model_fields}, **where)
 

@@ -24,9 +24,9 @@ from .scheduling import Placement
 from .validation import LEAST_BYTES, MAX_MEMORY, Model, ObjectName, Problem, fail, quantity, refuse, size_bytes
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Keys that people look for in an instance and that there aren't yet, each with what there is instead.
+# Unsupported features.
 
-#: Key → why it is refused. README.md names all of them under *Not yet*.
+#: Key that users may expect → error message with the alternative. README.md lists each of them as *Not yet*.
 NOT_YET: Mapping[str, str] = {
     "users": "isn't available yet; all clients sign in with the one password, see `auth`",
     "modules": "aren't available yet",
@@ -38,15 +38,14 @@ NOT_YET: Mapping[str, str] = {
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The arguments of an instance: what they are, which values they take, and what holds when nothing is said.
+# Field validators and models.
 #
-# One set of models for the stack config (camelCase keys) and for programs (`ClusterArgs(shards=3)`). Frozen; unknown
-# keys, wrong types and impossible values are refused. What concerns one value is checked here, what concerns several in
-# `rules`.
+# The same frozen models serve the stack config (camelCase keys) and programs (`ClusterArgs(shards=3)`). They reject
+# unknown keys, wrong types and out-of-range values. Checks that involve several keys are in `rules`.
 
-_MOVES = MoveDefaults()
+_MIGRATION_DEFAULTS = MoveDefaults()
 
-#: A stock Python; the agent brings all else along. The minor version alone, so that repairs of Python arrive.
+#: A stock Python image; the agent bundle contains all dependencies. The tag omits the patch version to receive fixes.
 AGENT_IMAGE = "python:3.13-slim"
 
 
@@ -63,7 +62,7 @@ def _cpu(value: object) -> str:
 
 
 def _bytes(value: object, unit: Callable[[int], str]) -> str:
-    """`unit`: that of a bare number, most likely."""
+    """Validate a quantity of bytes. `unit` returns the unit to suggest for a small number that has none."""
     if isinstance(value, bool) or not isinstance(value, str | int):
         fail("must be an amount of bytes, like 128Mi or 1Gi")
     try:
@@ -80,7 +79,7 @@ def _bytes(value: object, unit: Callable[[int], str]) -> str:
 
 
 def _memory(value: object) -> str:
-    # No server lives in less than 32 Mi.
+    # A server needs at least 32Mi, so a smaller number probably means Gi.
     return _bytes(value, lambda number: "Gi" if number < 32 else "Mi")
 
 
@@ -117,6 +116,8 @@ def _agent_image(value: str) -> str:
 
 
 def between(lowest: int, highest: int, reason: str) -> AfterValidator:
+    """Return a pydantic validator that fails with `reason` unless `lowest <= value <= highest`."""
+
     def check(value: int) -> int:
         return value if lowest <= value <= highest else fail(reason)
 
@@ -185,19 +186,19 @@ Memory = Annotated[str, PlainValidator(_memory)]
 VolumeSize = Annotated[str, PlainValidator(_volume)]
 Image = Annotated[str, AfterValidator(_image)]
 Version = Annotated[str, PlainValidator(_version)]
-#: Whatever a person likes to write, such as the date of the day.
+#: An arbitrary non-blank string of at most 253 characters, such as a date.
 Text253 = Annotated[str, PlainValidator(_any_text)]
 
 
 class Amounts(Model):
-    """Amounts of CPU and memory."""
+    """CPU and memory quantities, used as requests or limits."""
 
     cpu: Cpu | None = Field(default=None, description="CPU quantity, such as `100m`, `0.5` or `2`.")
     memory: Memory | None = Field(default=None, description="Memory quantity, such as `128Mi` or `1Gi`.")
 
 
 class Resources(Model):
-    """What a server's container asks for and may use."""
+    """Resource requests and limits of the server container."""
 
     runs: ClassVar[str] = "a server"
     least_memory: ClassVar[str] = LEAST_LIMIT
@@ -216,7 +217,7 @@ class Resources(Model):
 
 
 class AgentResources(Resources):
-    """What an agent's container asks for and may use."""
+    """Resource requests and limits of the agent container."""
 
     runs: ClassVar[str] = "an agent"
     least_memory: ClassVar[str] = LEAST_AGENT_LIMIT
@@ -225,7 +226,7 @@ class AgentResources(Resources):
 
 
 class Agent(Model):
-    """What runs beside the server in each Pod, and keeps the instance as declared between two runs of Pulumi."""
+    """Settings of the agent, the sidecar in each server Pod that reconciles the instance between Pulumi runs."""
 
     image: Annotated[str, AfterValidator(_agent_image)] = Field(
         default=AGENT_IMAGE,
@@ -248,7 +249,7 @@ class Agent(Model):
 
 
 class Persistence(Model):
-    """A volume for each Pod, and an append-only file on it."""
+    """A PVC for each Pod. For servers, it also enables AOF by default."""
 
     size: VolumeSize = Field(description="Size of each Pod's volume. It can be increased in place, but not reduced.")
     storage_class_name: ObjectName | None = Field(
@@ -263,14 +264,14 @@ class Persistence(Model):
 
 
 class SecretKey(Model):
-    """A key in a Kubernetes Secret."""
+    """A reference to a key in a Kubernetes Secret."""
 
     name: ObjectName = Field(description="Name of a Secret in the instance's namespace.")
     key: Annotated[str, AfterValidator(_secret_key)] = Field(default="password", description="Key in the Secret.")
 
 
 class Auth(Model):
-    """How clients prove who they are. There is always a password."""
+    """Client authentication. A password is always required."""
 
     password_secret: SecretKey | None = Field(
         default=None,
@@ -280,7 +281,7 @@ class Auth(Model):
 
 
 class Takeover(Model):
-    """When the best copies take over although no majority is there to elect them."""
+    """Policy for a forced failover: promoting the best replicas of a cluster when no election is possible."""
 
     after_s: Annotated[int, between(10, 86400, "must be 10 to 86400 seconds")] = Field(
         description="Seconds for which the missing members must be unreachable before a takeover, 10 to 86400. "
@@ -289,7 +290,7 @@ class Takeover(Model):
 
 
 class Rollout(Model):
-    """How Pods are replaced whose template has changed."""
+    """Settings for the rolling update of a cluster's Pods."""
 
     max_parallel_shards: Annotated[int, between(1, MAX_SHARDS, f"must be 1 to {MAX_SHARDS}")] = Field(
         default=1,
@@ -299,25 +300,26 @@ class Rollout(Model):
 
 
 class Migration(Model):
-    """How slots are moved from shard to shard when `shards` or `slots` change."""
+    """Settings for the slot migration that follows a change of `shards` or `slots`."""
 
     max_parallel: Annotated[int, between(1, MAX_SHARDS, f"must be 1 to {MAX_SHARDS}")] = Field(
-        default=_MOVES.max_parallel, description="Maximum number of source shards that migrate slots at a time."
+        default=_MIGRATION_DEFAULTS.max_parallel,
+        description="Maximum number of source shards that migrate slots at a time.",
     )
     method: Literal["auto", "atomic", "keys"] = Field(
-        default=_MOVES.method,
+        default=_MIGRATION_DEFAULTS.method,
         description="`atomic` uses atomic slot migration and requires Valkey 9.0. `keys` migrates keys in batches "
         "while clients follow `ASK` redirections. `auto` selects `atomic` if the servers support it.",
     )
     pipeline: Annotated[int, between(1, 10000, "must be 1 to 10000")] = Field(
-        default=_MOVES.pipeline,
+        default=_MIGRATION_DEFAULTS.pipeline,
         description="Maximum number of keys per batch with the `keys` method, 1 to 10000. Batches of large keys are "
         "smaller.",
     )
 
 
 class InstanceSettings(Placement):
-    """What all instances have, whatever their architecture."""
+    """Spec keys that all topologies share."""
 
     #: Whether the servers run in cluster mode.
     cluster_mode: ClassVar[bool] = False
@@ -377,12 +379,12 @@ class InstanceSettings(Placement):
 
     @property
     def server_image(self) -> str:
-        """The image that is run."""
+        """The effective server image: `image`, or else the official image of `version` or of the default version."""
         return self.image or image_of(self.version or DEFAULT_LINE)
 
 
 class ClusterSettings(InstanceSettings):
-    """A Valkey cluster, as a stack config declares it."""
+    """Spec of a Valkey cluster, without the namespace and connection."""
 
     cluster_mode: ClassVar[bool] = True
 
@@ -435,7 +437,7 @@ class ClusterSettings(InstanceSettings):
 
     @property
     def primary_ordinals(self) -> dict[int, int]:
-        """Which members are to have their shards' primary roles wherever they are, shard → ordinal."""
+        """Map from shard to the ordinal that must be its primary, from `primaries` and `prefer_ordinal_zero`."""
         everywhere = self.prefer_ordinal_zero and not self.spread_primaries
         preferred = dict.fromkeys(range(self.shards), 0) if everywhere else {}
         return dict(sorted({**preferred, **self.primaries}.items()))
@@ -445,7 +447,7 @@ if TYPE_CHECKING:
     Text = pulumi.Input[str]
     Way = Connection
 else:
-    # pydantic can't resolve the names inside Pulumi's alias for inputs, and what is known only later can't be checked.
+    # pydantic cannot resolve the forward references in `pulumi.Input`, and an output cannot be validated here anyway.
     Text = Way = Any
 
 
@@ -460,7 +462,7 @@ def _connection(value: object) -> Connection | None:
 
 
 class Placed(Model):
-    """Where an instance lives: what a program says of it beside its settings."""
+    """Location of an instance: the arguments that a component takes in addition to the spec."""
 
     namespace: Annotated[Text, PlainValidator(_namespace)] = Field(
         default="valkey", description="Namespace of the instance. It must exist when the instance is created."
@@ -474,4 +476,4 @@ class Placed(Model):
 
 
 class ClusterArgs(ClusterSettings, Placed):
-    """A Valkey cluster and where it lives: the arguments of `ValkeyCluster`."""
+    """Arguments of `ValkeyCluster`: the spec of a cluster, its namespace and the connection."""

@@ -15,22 +15,22 @@ from .sentinel import Sentinel
 from .validation import Model, Problem, fail, refuse
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Rules about the arguments of one dataset that concern several of them at once.
+# Rules that involve several keys.
 
 
 def problems(args: ReplicationSettings) -> Iterator[Problem]:
-    """Everything that is wrong with the arguments together, each with the path of the one to change."""
+    """Yield the cross-key problems of a replication group's spec, each with the path of the key to change."""
     yield from rules.common(args)
-    last = f"0 to {args.replicas}" if args.replicas else "just 0"
-    nobody = f"there is no such member: the ordinals are {last}"
+    ordinals = f"0 to {args.replicas}" if args.replicas else "just 0"
+    no_such_member = f"there is no such member: the ordinals are {ordinals}"
     if args.primary is not None and args.primary > args.replicas:
-        yield Problem(("primary",), args.primary, nobody)
+        yield Problem(("primary",), args.primary, no_such_member)
     if args.handover is not None:
         if args.primary is not None:
             reason = "primary says where the role is to be; a handover away from there would be undone. Remove one"
             yield Problem(("handover",), args.handover.token, reason)
         elif isinstance(args.handover.to, int) and args.handover.to > args.replicas:
-            yield Problem(("handover", "to"), args.handover.to, nobody)
+            yield Problem(("handover", "to"), args.handover.to, no_such_member)
         elif not args.replicas:
             yield Problem(("handover",), args.handover.token, "there is nobody to hand the role over to")
     if (args.min_replicas_to_write or 0) > args.replicas:
@@ -39,7 +39,7 @@ def problems(args: ReplicationSettings) -> Iterator[Problem]:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The arguments of one dataset, a primary with its replicas: as `replica`, and as `failover` with Sentinels.
+# Field validators and models.
 
 
 def _ordinal(value: object) -> int:
@@ -74,7 +74,7 @@ Ordinal = Annotated[int, PlainValidator(_ordinal)]
 
 
 class AutomaticFailover(Model):
-    """Whether the agents fail over by themselves, with a Lease of Kubernetes as arbiter."""
+    """Settings for Lease failover, in which the agents elect the primary through a Kubernetes Lease."""
 
     enabled: bool = Field(
         default=True, description="Whether the agents fail over automatically. Failover requires at least one replica."
@@ -87,7 +87,7 @@ class AutomaticFailover(Model):
 
 
 class Handover(Model):
-    """One planned handover of the primary's role."""
+    """A request for one switchover, that is, a planned change of the primary."""
 
     to: Annotated[int | str, PlainValidator(_to)] = Field(
         default="any", description="Ordinal of the new primary, or `any` for any in-sync replica."
@@ -98,7 +98,7 @@ class Handover(Model):
 
 
 class DatasetSettings(InstanceSettings):
-    """One dataset, whoever fails it over."""
+    """Spec keys of a replication group, shared by the `replica` and `failover` topologies."""
 
     primary: Ordinal | None = Field(
         default=None,
@@ -121,7 +121,7 @@ class DatasetSettings(InstanceSettings):
 
 
 class ReplicaSettings(DatasetSettings):
-    """One dataset whose agents fail over by themselves, as a stack config declares it."""
+    """Spec of the `replica` topology, a replication group without Sentinels."""
 
     replicas: Annotated[int, between(0, MAX_REPLICAS, f"there are 0 to {MAX_REPLICAS} replicas")] = Field(
         default=1, description=f"Number of replicas in addition to the primary, 0 to {MAX_REPLICAS}."
@@ -139,15 +139,16 @@ class ReplicaSettings(DatasetSettings):
 
     @property
     def lease_duration_s(self) -> int | None:
-        """How long the primary's Lease is; None where nobody is to fail over.
+        """The duration of the primary Lease in seconds, or None if automatic failover is disabled.
 
-        Also of a single member, which holds it and needs nobody's consent: so that the first replica changes nothing.
+        A single server also holds the Lease, although it does not depend on it, so that adding the first replica does
+        not change its Pod template.
         """
         return self.automatic_failover.lease_duration_s if self.automatic_failover.enabled else None
 
 
 class FailoverSettings(DatasetSettings):
-    """One dataset that Sentinels fail over, as a stack config declares it."""
+    """Spec of the `failover` topology, a replication group with Sentinel failover."""
 
     replicas: Annotated[int, between(0, MAX_REPLICAS, f"there are 0 to {MAX_REPLICAS} replicas")] = Field(
         default=2,
@@ -163,17 +164,17 @@ class FailoverSettings(DatasetSettings):
 
     @property
     def lease_duration_s(self) -> None:
-        """Nothing: the Sentinels decide, and no Lease."""
+        """Always None, because Sentinel failover uses no primary Lease."""
         return None
 
 
 class ReplicaArgs(ReplicaSettings, Placed):
-    """A dataset and where it lives: the arguments of `ValkeyReplica`."""
+    """Arguments of `ValkeyReplica`: the spec of a replication group, its namespace and the connection."""
 
 
 class FailoverArgs(FailoverSettings, Placed):
-    """A dataset with Sentinels and where it lives: the arguments of `ValkeyFailover`."""
+    """Arguments of `ValkeyFailover`: the spec of a replication group with Sentinels, its namespace and connection."""
 
 
 ReplicationSettings = ReplicaSettings | FailoverSettings
-"""The settings of one dataset, whoever fails it over."""
+"""The spec of a replication group of either topology."""

@@ -17,11 +17,12 @@ if TYPE_CHECKING:
     from .instance import ClusterSettings, InstanceSettings, Resources
     from .replication import ReplicationSettings
 
-#: Below this, nodes that are merely busy are taken for dead; above the other, a dead one goes unnoticed for minutes.
+#: Allowed range of `cluster-node-timeout`. Below it, busy nodes are marked as failed. Above it, a failure goes
+#: undetected for minutes.
 NODE_TIMEOUT_MS = (1000, 120_000)
-#: Since when servers move slots by themselves.
-_ATOMIC = (9, 0)
-#: Which other keys a rule looks at that finds a problem at a key, or at a setting of `config`.
+#: The first version with atomic slot migration.
+_ATOMIC_MIGRATION_SINCE = (9, 0)
+#: Key or `config` setting at which a rule reports a problem → the other keys that the rule reads.
 _LOOKS_AT: Mapping[str, Collection[str]] = {
     "config": ("version", "image"),
     "appendonly": ("persistence",),
@@ -41,18 +42,21 @@ _LOOKS_AT: Mapping[str, Collection[str]] = {
 
 
 def holds_without(path: Path, unknown: Collection[str]) -> bool:
-    """Whether a problem at a path is one whatever the value of some other keys is."""
+    """Return whether a problem at `path` is independent of the values of the keys in `unknown`."""
     parts = path[:2] if path[:1] == ("config",) else path[:1]
     return not any(other in unknown for part in parts for other in _LOOKS_AT.get(str(part), ()))
 
 
 def problems(args: ClusterSettings) -> Iterator[Problem]:
-    """Everything that is wrong with a cluster's arguments together, each with the path of the one to change."""
+    """Yield the cross-key problems of a cluster's spec, each with the path of the key to change."""
     yield from common(args)
     if args.shards < 3 and not args.allow_few_shards:
         reason = "a cluster of fewer than 3 shards can't fail over; set allowFewShards: true to have it for development"
         yield Problem(("shards",), args.shards, reason)
-    if args.migration.method == "atomic" and (version_of(args.server_image) or _ATOMIC) < _ATOMIC:
+    if (
+        args.migration.method == "atomic"
+        and (version_of(args.server_image) or _ATOMIC_MIGRATION_SINCE) < _ATOMIC_MIGRATION_SINCE
+    ):
         reason = "servers before 9.0 can't move slots by themselves; leave it out, or say auto"
         yield Problem(("migration", "method"), args.migration.method, reason)
     yield from _slots(args)
@@ -60,7 +64,7 @@ def problems(args: ClusterSettings) -> Iterator[Problem]:
 
 
 def common(args: ClusterSettings | ReplicationSettings) -> Iterator[Problem]:
-    """The same, of what an instance of any architecture has."""
+    """Yield the cross-key problems that apply to every topology."""
     if args.image is not None and args.version is not None:
         yield Problem(("version",), args.version, "image says which version is run; remove one of the two")
     if args.paused and args.persistence is None:
@@ -70,9 +74,9 @@ def common(args: ClusterSettings | ReplicationSettings) -> Iterator[Problem]:
 
 
 def unbounded(instance: str, args: InstanceSettings) -> str:
-    """What to warn of where nothing bounds the memory that servers take; "" where something does.
+    """Return a warning if the servers have neither a memory limit nor `maxmemory`, and otherwise "".
 
-    `maxmemory: 0` is a person's word that it is meant.
+    An explicit `maxmemory: 0` suppresses the warning.
     """
     if args.resources.limits.memory or "maxmemory" in args.config:
         return ""
@@ -83,7 +87,7 @@ def unbounded(instance: str, args: InstanceSettings) -> str:
 
 
 def secret_problem(instance: str, args: InstanceSettings) -> Iterator[Problem]:
-    """A Secret of the user's that is called as the generated one would be removed with that."""
+    """Yield a problem if the user's Secret has the name of a generated one, because it would be deleted with that."""
     own = args.auth.password_secret
     generated = (Names(instance).secret, *(() if args.cluster_mode else (SentinelNames(instance).everything,)))
     if own is not None and own.name in generated:
@@ -92,7 +96,7 @@ def secret_problem(instance: str, args: InstanceSettings) -> Iterator[Problem]:
 
 
 def resources_problems(resources: Resources) -> Iterator[Problem]:
-    """Requests that exceed the limits, and limits in which what runs doesn't live."""
+    """Yield a problem for each request above its limit, and for a memory limit below the container's minimum."""
     for name in ("cpu", "memory"):
         request, limit = getattr(resources.requests, name), getattr(resources.limits, name)
         if request and limit and quantity(request) > quantity(limit):
@@ -124,27 +128,27 @@ def _primaries(args: ClusterSettings) -> Iterator[Problem]:
             reason = f"there is no such shard: {args.shards} shards are 0 to {args.shards - 1}"
             yield Problem(("primaries", str(shard)), ordinal, reason)
         elif ordinal > args.replicas:
-            last = f"0 to {args.replicas}" if args.replicas else "just 0"
-            yield Problem(("primaries", str(shard)), ordinal, f"there is no such member: the ordinals are {last}")
+            ordinals = f"0 to {args.replicas}" if args.replicas else "just 0"
+            yield Problem(("primaries", str(shard)), ordinal, f"there is no such member: the ordinals are {ordinals}")
 
 
 def _config(args: ClusterSettings | ReplicationSettings) -> Iterator[Problem]:
     version = version_of(args.server_image)
     server = f"Valkey {version[0]}.{version[1]}" if version else "Valkey"
     config = {name: str(value) for name, value in args.config.items()}
-    wrong: set[str | int] = set()
+    invalid: set[str | int] = set()
     known = settings_of(args.server_image)
     for problem in validate.check(config, known, server, cluster=args.cluster_mode):
-        wrong |= set(problem.path)
+        invalid |= set(problem.path)
         yield Problem(("config", *problem.path), problem.value, problem.reason)
-    for name, reason in _config_rules(args, {k: v for k, v in config.items() if k not in wrong}):
+    for name, reason in _config_rules(args, {k: v for k, v in config.items() if k not in invalid}):
         yield Problem(("config", name), config[name], reason)
 
 
 def _config_rules(args: ClusterSettings | ReplicationSettings, config: dict[str, str]) -> Iterator[tuple[str, str]]:
     if args.tls is None:
-        vain = "does nothing without tls, which stands beside config"
-        yield from ((name, vain) for name in config if name.startswith("tls-"))
+        needs_tls = "does nothing without tls, which stands beside config"
+        yield from ((name, needs_tls) for name in config if name.startswith("tls-"))
     if args.persistence is None:
         if config.get("appendonly", "no").lower() == "yes":
             yield "appendonly", "there is no volume to keep the file on; declare persistence"
@@ -163,7 +167,7 @@ def _config_rules(args: ClusterSettings | ReplicationSettings, config: dict[str,
 
 
 def too_few_to_write(replicas: int) -> str:
-    """Why more replicas than there are can't be asked for."""
+    """Return the error message for a `min-replicas-to-write` that exceeds the number of replicas."""
     copies = "1 replica" if replicas == 1 else f"{replicas} replicas"
     return f"no write would ever be accepted: each primary has {copies}"
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 def _value_problem(value: object) -> str:
     if isinstance(value, bool | int | float):
-        # To YAML `true` and `1` are none.
+        # YAML parses unquoted `true` and `1` as a boolean and a number.
         return f'must be text; write "{str(value).lower()}", in quotes'
     return label_value_problem(value) if isinstance(value, str) else "must be text"
 
@@ -24,8 +24,8 @@ def _value_problem(value: object) -> str:
 def _node_selector(value: object) -> dict[str, str]:
     if not isinstance(value, Mapping):
         fail("must be a mapping from label to value, like {disk: ssd}")
-    labels: dict[str, str] = {str(key): one for key, one in value.items()}
-    found = ((key, label_key_problem(key) or _value_problem(one)) for key, one in labels.items())
+    labels: dict[str, str] = {str(key): item for key, item in value.items()}
+    found = ((key, label_key_problem(key) or _value_problem(item)) for key, item in labels.items())
     refuse(Problem((key,), labels[key], reason) for key, reason in found if reason)
     return labels
 
@@ -52,13 +52,13 @@ def _name_alone(value: object) -> object:
 
 
 def _once(names: Sequence[str]) -> Sequence[str]:
-    # The API server takes no list in which one is named twice, and says so in words of its own.
-    refuse(Problem((at,), name, "is named twice") for at, name in enumerate(names) if name in names[:at])
+    # The API server also rejects duplicates, but with a less helpful message.
+    refuse(Problem((index,), name, "is named twice") for index, name in enumerate(names) if name in names[:index])
     return names
 
 
 class Toleration(Model):
-    """A taint of nodes that doesn't keep Pods away."""
+    """A Kubernetes toleration, which lets Pods run on nodes with a matching taint."""
 
     key: Annotated[str, AfterValidator(_taint_key)] | None = Field(
         default=None,
@@ -105,7 +105,7 @@ PullSecrets = Annotated[
 
 
 class Placement(Model):
-    """What Pods of all kinds take."""
+    """Scheduling and image pull settings, shared by server Pods and Sentinel Pods."""
 
     node_selector: Annotated[Mapping[str, str], PlainValidator(_node_selector)] | None = Field(
         default=None,
@@ -125,47 +125,51 @@ class Placement(Model):
 
 
 def own_or(own: Placement, others: Placement) -> dict[str, Any]:
-    """The fields of a placement: its own, and where it says nothing those of another one."""
-    said = ((name, getattr(own, name)) for name in Placement.model_fields)
-    return {name: getattr(others, name) if value is None else value for name, value in said}
+    """Return the `Placement` fields of `own`, with those of `others` in place of any that are None."""
+    own_values = ((name, getattr(own, name)) for name in Placement.model_fields)
+    return {name: getattr(others, name) if value is None else value for name, value in own_values}
 
 
 def place(spec: PodSpecArgsDict, args: Placement) -> PodSpecArgsDict:
-    """A Pod's spec with its placement. What isn't said isn't there: an empty list would replace all Pods, too."""
-    placed = spec.copy()
+    """Return a copy of the Pod spec with the scheduling settings applied.
+
+    Empty settings are omitted, because even an empty list would change the template and replace all Pods.
+    """
+    result = spec.copy()
     if args.node_selector:
-        placed["node_selector"] = dict(args.node_selector)
+        result["node_selector"] = dict(args.node_selector)
     if args.tolerations:
-        placed["tolerations"] = [_toleration(one) for one in args.tolerations]
+        result["tolerations"] = [_toleration(item) for item in args.tolerations]
     if args.priority_class_name:
-        placed["priority_class_name"] = args.priority_class_name
+        result["priority_class_name"] = args.priority_class_name
     if args.image_pull_secrets:
-        placed["image_pull_secrets"] = [{"name": name} for name in args.image_pull_secrets]
-    return placed
+        result["image_pull_secrets"] = [{"name": name} for name in args.image_pull_secrets]
+    return result
 
 
 def _toleration(args: Toleration) -> TolerationArgsDict:
-    made: TolerationArgsDict = {"operator": args.operator}
+    toleration: TolerationArgsDict = {"operator": args.operator}
     if args.key:
-        made["key"] = args.key
+        toleration["key"] = args.key
     if args.value:
-        made["value"] = args.value
+        toleration["value"] = args.value
     if args.effect:
-        made["effect"] = args.effect
+        toleration["effect"] = args.effect
     if args.toleration_s is not None:
-        made["toleration_seconds"] = args.toleration_s
-    return made
+        toleration["toleration_seconds"] = args.toleration_s
+    return toleration
 
 
 def of_a_trial(args: Placement) -> dict[str, Any] | None:
-    """The same as the API server takes it, for a Pod that runs for a moment; None where nothing is said.
+    """Return the scheduling fields of the dry-run Pod in API format, or None if there are none.
 
-    Such a Pod drives nobody away, and is gone before a taint could end it.
+    The priority class is omitted so that the Pod preempts nothing. `tolerationSeconds` is omitted because the Pod is
+    short-lived.
     """
-    tolerations = [one.model_dump(by_alias=True, exclude_none=True) for one in args.tolerations or ()]
+    tolerations = [item.model_dump(by_alias=True, exclude_none=True) for item in args.tolerations or ()]
     fields = {
         "nodeSelector": dict(args.node_selector or {}),
-        "tolerations": [{key: one[key] for key in one if key != "tolerationSeconds"} for one in tolerations],
+        "tolerations": [{key: item[key] for key in item if key != "tolerationSeconds"} for item in tolerations],
         "imagePullSecrets": [{"name": name} for name in args.image_pull_secrets or ()],
     }
     return {key: value for key, value in fields.items() if value} or None

@@ -17,37 +17,37 @@ from .scheduling import Placement
 from .validation import Model, Problem, fail, refuse, yaml_key
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Rules about the arguments of Sentinels.
+# Validation rules.
 
 LEAST_SENTINELS = 3
-#: What is said of Sentinels that concerns their own Pods, as Python and as the stack config have it.
-_OF_PODS = ("replicas", "image", "resources", "persistence", *Placement.model_fields)
-OF_THEIR_PODS = frozenset(map(yaml_key, _OF_PODS))
-#: More than these don't make a failover safer, and each has to agree with each.
+#: The fields that configure the Sentinel Pods, by Python name and (below) by stack config key.
+_POD_FIELDS = ("replicas", "image", "resources", "persistence", *Placement.model_fields)
+OF_THEIR_PODS = frozenset(map(yaml_key, _POD_FIELDS))
+#: More Sentinels do not make a failover safer, and each one communicates with all the others.
 MAX_SENTINELS = 9
 
 
 def count(value: int) -> int:
-    """A number of Sentinels that can outvote a lost one and never be split into halves."""
+    """Validate the number of Sentinels: at least 3 to tolerate a failure, and odd to avoid an even split."""
     if not LEAST_SENTINELS <= value <= MAX_SENTINELS or value % 2 == 0:
         fail(f"must be odd, {LEAST_SENTINELS} to {MAX_SENTINELS}: a majority of the Sentinels decides")
     return value
 
 
 def problems(args: Sentinel) -> Iterator[Problem]:
-    """Everything that is wrong with them together."""
+    """Yield the cross-key problems of an instance's `sentinel` settings."""
     if args.reference is not None:
-        for name in _OF_PODS:
+        for name in _POD_FIELDS:
             if name in args.model_fields_set and getattr(args, name) is not None:
                 reason = f"belongs to the set's own Pods, which {args.reference.name} declares; write it there"
                 yield Problem((yaml_key(name),), getattr(args, name), reason)
-    # How many there are of a set that is declared elsewhere is known later.
+    # The size of a referenced set may be filled in later; see `references.referred`.
     if args.reference is None or "replicas" in args.reference.model_fields_set:
         yield from quorum_problems(args)
 
 
 def quorum_problems(args: Sentinel) -> Iterator[Problem]:
-    """Whether so many can call the primary down as are to."""
+    """Yield a problem if the quorum exceeds the number of Sentinels, or is a minority without `allowSmallQuorum`."""
     if args.quorum is None:
         return
     if args.quorum > args.members:
@@ -60,13 +60,13 @@ def quorum_problems(args: Sentinel) -> Iterator[Problem]:
 
 
 def image_problems(args: SentinelArgs) -> Iterator[Problem]:
-    """Two words for one thing."""
+    """Yield a problem if both `image` and `version` are set."""
     if args.image is not None and args.version is not None:
         yield Problem(("version",), args.version, "image says which version is run; remove one of the two")
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The arguments of a set of Sentinels, and of what it is to do for one dataset.
+# Models.
 
 _DEFAULTS = Parameters()
 
@@ -76,7 +76,7 @@ def _set_name(value: str) -> str:
 
 
 class SentinelResources(Resources):
-    """What a Sentinel's container asks for and may use."""
+    """Resource requests and limits of the Sentinel container."""
 
     runs: ClassVar[str] = "a Sentinel"
     least_memory: ClassVar[str] = "16Mi"
@@ -85,7 +85,7 @@ class SentinelResources(Resources):
 
 
 class SentinelSettings(Placement):
-    """A set of Sentinels: its Pods."""
+    """Spec keys that configure the Pods of a set of Sentinels."""
 
     replicas: Annotated[int, AfterValidator(count)] = Field(
         default=3,
@@ -108,7 +108,7 @@ class SentinelSettings(Placement):
 
 
 class SentinelReference(Model):
-    """A set of Sentinels that is there already, in the same namespace."""
+    """A reference to an existing set of Sentinels in the same namespace."""
 
     name: Annotated[str, AfterValidator(_set_name)] = Field(
         description="Name of the instance or `ValkeySentinel` component that owns the Sentinels."
@@ -119,7 +119,7 @@ class SentinelReference(Model):
 
 
 class Sentinel(SentinelSettings):
-    """Who watches the primary, and elects another one: Sentinels of the instance's own, or of a set that is there."""
+    """Sentinel settings of a `failover` instance: the monitoring parameters, and its own or a referenced set."""
 
     quorum: Annotated[int, between(1, MAX_SENTINELS, f"must be 1 to {MAX_SENTINELS}")] | None = Field(
         default=None,
@@ -157,21 +157,21 @@ class Sentinel(SentinelSettings):
 
     @property
     def members(self) -> int:
-        """How many Sentinels there are, whoever makes them."""
+        """The number of Sentinels in the own or referenced set."""
         return self.reference.replicas if self.reference else self.replicas
 
     @property
     def votes(self) -> int:
-        """How many of them have to call the primary down."""
+        """The effective quorum: the number of Sentinels that must agree that the primary is down."""
         return self.quorum if self.quorum is not None else majority(self.members)
 
     def owner_of(self, instance: str) -> str:
-        """The name that the set belongs to which watches an instance."""
+        """Return the name of the owner of the Sentinels that monitor `instance`."""
         return self.reference.name if self.reference else instance
 
 
 class SentinelArgs(SentinelSettings, Placed):
-    """A set of Sentinels for several instances, and where it lives: the arguments of `ValkeySentinel`."""
+    """Arguments of `ValkeySentinel`: the spec of a set of Sentinels, its namespace and the connection."""
 
     version: Version | None = Field(
         default=None,
@@ -190,5 +190,5 @@ class SentinelArgs(SentinelSettings, Placed):
 
     @property
     def server_image(self) -> str:
-        """The image that is run."""
+        """The effective image: `image`, or else the official image of `version` or of the default version."""
         return self.image or image_of(self.version or DEFAULT_LINE)

@@ -19,12 +19,12 @@ from pydantic_core import ErrorDetails, InitErrorDetails, PydanticCustomError
 from ..names import object_name_problem
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What is wrong with a configuration: collected in pydantic's errors, told in a person's words.
+# Collection of problems as pydantic errors, and their formatting for users.
 
 Path = tuple[str | int, ...]
 
-#: Whoever writes a password into the wrong place must not find it again in a log.
-_HIDDEN = re.compile(r"pass|auth|secret|token|credential|kubeconfig|^users?$|^acl", re.IGNORECASE)
+#: Keys whose values are never printed, so that a misplaced password does not end up in a log.
+_SENSITIVE_KEY = re.compile(r"pass|auth|secret|token|credential|kubeconfig|^users?$|^acl", re.IGNORECASE)
 _LONGEST_VALUE = 60
 _DIGITS = re.compile(r"(\d+)")
 
@@ -41,7 +41,7 @@ _REASONS = {
 
 @dataclass(frozen=True)
 class Problem:
-    """One thing that is wrong: where, seen from the model that finds it, which value, and why."""
+    """One validation failure: its path relative to the validating model, the invalid value, and the reason."""
 
     path: Path
     value: object
@@ -49,7 +49,10 @@ class Problem:
 
 
 def refuse(problems: Iterable[Problem]) -> None:
-    """Raise all problems at once, if there are any. For validators: the paths get the validator's own before them."""
+    """Raise one ValidationError with all `problems`, if there are any.
+
+    Inside a validator, pydantic prefixes each path with the validator's own location.
+    """
     found = list(problems)
     if found:
         raise ValidationError.from_exception_data(
@@ -58,31 +61,31 @@ def refuse(problems: Iterable[Problem]) -> None:
 
 
 def gathered(error: ValidationError, problems: Iterable[Problem]) -> NoReturn:
-    """Raise what a model refused together with further problems, all at once."""
-    known = [_again(detail) for detail in error.errors(include_url=False)]
+    """Raise one ValidationError with the errors of `error` and the additional `problems`."""
+    known = [_to_init_details(detail) for detail in error.errors(include_url=False)]
     found = [InitErrorDetails(type=_rule(p.reason), loc=p.path, input=p.value) for p in problems]
     raise ValidationError.from_exception_data("problems", [*known, *found])
 
 
-def _again(detail: ErrorDetails) -> InitErrorDetails:
+def _to_init_details(detail: ErrorDetails) -> InitErrorDetails:
     kind: str | PydanticCustomError = _rule(detail["msg"]) if detail["type"] == "rule" else detail["type"]
     return InitErrorDetails(type=kind, loc=detail["loc"], input=detail["input"], ctx=detail.get("ctx") or {})
 
 
 def fail(reason: str) -> NoReturn:
-    """Refuse the value that a validator is looking at."""
+    """Reject the value that the current validator is checking, with `reason` as the message."""
     raise _rule(reason)
 
 
 def nearest(word: str, words: Iterable[str]) -> str:
-    """ ", did you mean …?" with the word that is closest to `word`; "" when none is close."""
+    """Return the suffix ", did you mean …?" with the closest match for `word`, or "" if none is close."""
     by_fold = {_fold(candidate): candidate for candidate in words}
     close = get_close_matches(_fold(word), by_fold, n=1, cutoff=0.6)
     return f", did you mean {by_fold[close[0]]}?" if close else ""
 
 
 def unknown_key(key: str, keys: Collection[str]) -> str:
-    """That there is no such key, and the one that is closest; where none is, all that there are."""
+    """Return the message for an unknown key, with the closest valid key, or with all of them if none is close."""
     return f"unknown key{nearest(key, keys) or '; known here: ' + ', '.join(sorted(keys))}"
 
 
@@ -95,35 +98,39 @@ def tell(
     written_at: Callable[[Path], Path] = lambda path: path,
     if_missing: Mapping[Path, str] | None = None,
 ) -> list[str]:
-    """One line for each error: `<root>.<path> = <value>: <reason>`, sorted by path.
+    """Format each error as a line `<root>.<path> = <value>: <reason>`, and return the lines sorted by path.
 
-    `hide`: first keys of paths below which no value is shown. Those that may be passwords never are.
-    `written_at`: where a person wrote what the model has at a path.
-    `if_missing`: for each path, the reason to report instead of the default one if that required key is absent.
+    Args:
+        error: The errors to format.
+        model: The model that raised `error`. It supplies the valid keys for suggestions.
+        root: Prefix of each path.
+        hide: Top-level keys whose values are not shown. Values that may be passwords are never shown.
+        written_at: Function that maps a path in the model to the path at which the user wrote the value.
+        if_missing: For each path, the reason to report instead of the default one if that required key is absent.
     """
     lines: set[tuple[str, str]] = set()
     for detail in error.errors(include_url=False):
-        # pydantic marks an error of a mapping's key, as against its value, by one more part.
+        # pydantic appends "[key]" to the path if the error concerns a map's key instead of its value.
         path = tuple(part for part in detail["loc"] if part != "[key]")
         hidden = any(part in hide for part in path[:1]) or _may_be_secret(model, path, detail["input"])
         reason = _reason(detail, model, hide=hidden)
         if detail["type"] == "missing":
             shown, reason = "", (if_missing or {}).get(path, reason)
         else:
-            shown = _value(detail["input"], hide=hidden)
+            shown = _format_value(detail["input"], hide=hidden)
         lines.add((render_path(root, written_at(path)), f"{shown}: {reason}"))
     return in_order(path + rest for path, rest in lines)
 
 
 def in_order(lines: Iterable[str]) -> list[str]:
-    """Lines sorted by what stands in them, numbers by their value: `slots.2` comes before `slots.10`."""
+    """Sort lines in natural order, so that `slots.2` comes before `slots.10`."""
     return sorted(
         lines, key=lambda line: [(not p.isdigit(), int(p) if p.isdigit() else p) for p in _DIGITS.split(line)]
     )
 
 
 def render_path(root: str, path: Path) -> str:
-    """A path as `pulumi config set --path` takes it: `root.key`, `root["odd key"]`, `root[0]`."""
+    """Format a path in the syntax of `pulumi config set --path`: `root.key`, `root["odd key"]`, `root[0]`."""
     out = root
     for part in path:
         plain = isinstance(part, str) and re.fullmatch(r"[A-Za-z0-9_-]+", part)
@@ -143,7 +150,7 @@ def _reason(detail: ErrorDetails, model: type[BaseModel], *, hide: bool) -> str:
         *parents, key = detail["loc"]
         return unknown_key(str(key), _keys(model, tuple(parents)))
     if kind in ("model_type", "model_attributes_type"):
-        return _no_mapping(detail["input"], _keys(model, detail["loc"]), hide=hide)
+        return _mapping_expected(detail["input"], _keys(model, detail["loc"]), hide=hide)
     if kind == "literal_error":
         allowed = re.findall(r"'([^']+)'", str((detail.get("ctx") or {}).get("expected")))
         value = detail["input"]
@@ -151,58 +158,60 @@ def _reason(detail: ErrorDetails, model: type[BaseModel], *, hide: bool) -> str:
     return _REASONS.get(kind, detail["msg"])
 
 
-def _no_mapping(value: object, keys: Mapping[str, bool], *, hide: bool) -> str:
-    """What to write in the place of a single value. Where a single key is needed, it is most likely that one's."""
+def _mapping_expected(value: object, keys: Mapping[str, bool], *, hide: bool) -> str:
+    """Return the message for a value that should be a map. If the map has one required key, suggest that key."""
     needed = [key for key, required in keys.items() if required]
     if len(needed) != 1:
         return f"must be a mapping of {', '.join(keys)}"
-    told = isinstance(value, str | int) and not isinstance(value, bool) and not hide
-    return f"must be a mapping: write {{{needed[0]}: {value if told else '…'}}}"
+    show_value = isinstance(value, str | int) and not isinstance(value, bool) and not hide
+    return f"must be a mapping: write {{{needed[0]}: {value if show_value else '…'}}}"
 
 
 def _keys(model: type[BaseModel], path: Path) -> dict[str, bool]:
-    """The keys that the model takes at `path` → whether it needs them; where it may be one of several, those of all."""
+    """Return each key that the model accepts at `path`, and whether it is required. A union gives all its keys."""
     current: list[Any] = [model]
     for part in path:
-        current = _below(current, part)
-    fields = [item for one in current for item in getattr(one, "model_fields", {}).items()]
+        current = _child_types(current, part)
+    fields = [item for candidate in current for item in getattr(candidate, "model_fields", {}).items()]
     return {field.alias or name: field.is_required() for name, field in fields}
 
 
-def _below(annotations: Iterable[Any], part: str | int) -> list[Any]:
-    """What may stand under a key of what any of the annotations describe."""
+def _child_types(annotations: Iterable[Any], part: str | int) -> list[Any]:
+    """Return the types that the value under key `part` can have in any of `annotations`."""
     found: list[Any] = []
     for annotation in annotations:
         if isinstance(annotation, type) and issubclass(annotation, BaseModel):
             fields = annotation.model_fields.items()
-            found += [one for name, f in fields if part in (f.alias, name) for one in _choices(f.annotation)]
+            found += [
+                candidate for name, f in fields if part in (f.alias, name) for candidate in _choices(f.annotation)
+            ]
         elif arguments := typing.get_args(annotation):
             found += _choices(arguments[-1])
     return found
 
 
 def _choices(annotation: Any) -> list[Any]:
-    """The members of a union, but for None; anything else as it is."""
+    """Return the members of a union except None, or else the type itself. `Annotated` is unwrapped."""
     if typing.get_origin(annotation) is typing.Annotated:
         return _choices(typing.get_args(annotation)[0])
     if typing.get_origin(annotation) in (UnionType, typing.Union):
-        return [one for a in typing.get_args(annotation) if a is not type(None) for one in _choices(a)]
+        return [candidate for a in typing.get_args(annotation) if a is not type(None) for candidate in _choices(a)]
     return [annotation]
 
 
 def _may_be_secret(model: type[BaseModel], path: Path, value: object) -> bool:
-    """Whether a key of the path sounds like a password. The name of an instance, which is anybody's choice, may."""
+    """Return whether a key in `path` suggests a secret value. User-chosen names, as of instances, are exempt."""
     current: list[Any] = [model]
-    for at, part in enumerate(path):
-        named = any(typing.get_origin(one) is dict for one in current)
-        harmless = named and (at + 1 < len(path) or value == part)
-        if not harmless and isinstance(part, str) and _HIDDEN.search(part):
+    for index, part in enumerate(path):
+        is_map_key = any(typing.get_origin(candidate) is dict for candidate in current)
+        harmless = is_map_key and (index + 1 < len(path) or value == part)
+        if not harmless and isinstance(part, str) and _SENSITIVE_KEY.search(part):
             return True
-        current = _below(current, part)
+        current = _child_types(current, part)
     return False
 
 
-def _value(value: object, *, hide: bool) -> str:
+def _format_value(value: object, *, hide: bool) -> str:
     if hide:
         return " = (hidden)"
     if isinstance(value, BaseModel):
@@ -220,24 +229,23 @@ def _fold(word: str) -> str:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Kubernetes quantities and the server's memory values, read exactly.
+# Exact parsing of Kubernetes quantities and Valkey memory values.
 
 _QUANTITY = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(?:([eE][+-]?\d+)|(Ki|Mi|Gi|Ti|Pi|Ei|n|u|m|k|M|G|T|P|E))?", re.ASCII)
 _DECIMAL = {"n": -9, "u": -6, "m": -3, "k": 3, "M": 6, "G": 9, "T": 12, "P": 15, "E": 18}
 _BINARY = {"Ki": 10, "Mi": 20, "Gi": 30, "Ti": 40, "Pi": 50, "Ei": 60}
 _MEMORY = re.compile(r"(\d+)(b|kb?|mb?|gb?)?", re.IGNORECASE | re.ASCII)
 _MEMORY_UNITS = {"b": 1, "k": 10**3, "kb": 2**10, "m": 10**6, "mb": 2**20, "g": 10**9, "gb": 2**30}
-#: Nothing here is smaller, be it memory or a volume: the unit has been forgotten.
+#: Minimum size of memory or a volume. A smaller value means that the unit is missing.
 LEAST_BYTES = 2**20
-#: What the server can hold in the type that it keeps memory values in.
+#: The largest memory value that the server can represent.
 MAX_MEMORY = 2**63 - 1
 
 
 def quantity(text: str) -> Fraction:
-    """The value of a quantity: "100m" is 1/10, "1Gi" is 1073741824.
+    """Parse a non-negative Kubernetes quantity: "100m" is 1/10, and "1Gi" is 1073741824.
 
-    Raises ValueError, saying how one is written. Follows Kubernetes' own serialisation format for quantities; there are
-    no negative ones here.
+    Raises ValueError if the syntax is invalid or the exponent is out of range.
     """
     match = _QUANTITY.fullmatch(text)
     if not match:
@@ -253,9 +261,9 @@ def quantity(text: str) -> Fraction:
 
 
 def size_bytes(text: str) -> int:
-    """The bytes that a quantity of memory or storage stands for.
+    """Parse a Kubernetes quantity of memory or storage into bytes.
 
-    Raises ValueError when it is none, and when it is less than a byte (`128m`: m means a thousandth).
+    Raises ValueError if it is invalid or less than one byte, such as `128m`, where `m` means milli.
     """
     value = quantity(text)
     if value < 1:
@@ -265,9 +273,10 @@ def size_bytes(text: str) -> int:
 
 
 def memory_bytes(text: str) -> int:
-    """The bytes that a memory value of the server's configuration stands for: "100mb", "1gb", "1048576".
+    """Parse a `valkey.conf` memory value, such as "100mb", "1gb" or "1048576", into bytes.
 
-    Raises ValueError. In the server's own way k, m and g are powers of 1000, and kb, mb and gb of 1024.
+    As in Valkey, k, m and g are powers of 1000, and kb, mb and gb are powers of 1024. Raises ValueError if the value is
+    invalid or too large.
     """
     match = _MEMORY.fullmatch(text)
     if not match:
@@ -280,23 +289,23 @@ def memory_bytes(text: str) -> int:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What all models of arguments are made of.
+# The base model.
 
-#: Keys that are called as the server's own documentation has them, though that tells no unit.
-_AS_SENTINEL_SAYS = {"failover_timeout_ms": "failoverTimeout"}
+#: Keys that follow the Sentinel documentation, although the name then has no unit.
+_KEY_OVERRIDES = {"failover_timeout_ms": "failoverTimeout"}
 
 
 def yaml_key(name: str) -> str:
-    """The key of a field in a stack config: `storage_class_name` is storageClassName, `timeout_s` timeoutSeconds."""
-    if name in _AS_SENTINEL_SAYS:
-        return _AS_SENTINEL_SAYS[name]
+    """Return the stack config key of a field: `storage_class_name` → storageClassName, `timeout_s` → timeoutSeconds."""
+    if name in _KEY_OVERRIDES:
+        return _KEY_OVERRIDES[name]
     if name.endswith("_ms"):
         return to_camel(f"{name.removesuffix('ms')}milliseconds")
     return to_camel(f"{name}econds" if name.endswith("_s") else name)
 
 
 class Model(BaseModel):
-    """What all arguments have in common. Programs use the fields' names, stack configs the keys."""
+    """Base of all argument models: frozen and strict. Programs use field names, and stack configs camelCase keys."""
 
     model_config = ConfigDict(
         frozen=True,

@@ -18,18 +18,18 @@ from .validate import WIRE_WORDS, canonical, default_maxmemory, owned_reason, re
 from .versions import defaults_of, image_of, is_9_1_or_newer, is_9_or_newer, older_lines, settings_of, start_only_of
 
 SCRIPTS = ("start.sh", "probe.sh", "cli.sh", "handover.sh")
-#: Starts the server where agents fail over by themselves, and ends it when it may not take writes any more.
+#: Entry point of the `replica` topology. It runs the server, and stops a primary that may no longer accept writes.
 WATCHDOG = "watchdog.sh"
 DATA_DIR = "/data"
 CLIENT_PORT = 6379
-#: For how long replicas may be silent that have to be in touch: the server's own.
+#: Default `min-replicas-max-lag`, the same as Valkey's.
 MAX_LAG_S = 10
-#: How long a stopping primary waits for its replicas to catch up, or for the one that takes over.
+#: How long a primary that shuts down waits for its replicas to catch up, or for its failover to complete.
 SHUTDOWN_TIMEOUT_S = 10
-#: How long a node may be silent before its peers call it failed. The server's own 15 s leave a shard without a primary
-#: for about 20 s; much below this, nodes that are merely busy are taken for dead.
+#: Default `cluster-node-timeout`. Valkey's default of 15 s leaves a shard without a primary for about 20 s. A much
+#: lower value would mark busy nodes as failed.
 NODE_TIMEOUT_MS = 5000
-#: Came with 9.1.
+#: A directive that was added in Valkey 9.1.
 SAVE_BEHAVIOR = "cluster-config-save-behavior"
 
 
@@ -37,57 +37,64 @@ Settings = ClusterSettings | ReplicationSettings
 
 
 def config_data(args: Settings) -> dict[str, str]:
-    """The ConfigMap's data: file name → text.
+    """Return the data of the instance's ConfigMap, as a map from file name to contents.
 
-    A dataset has the scripts of all its architectures: while it changes, Pods of the former template start by theirs.
+    A replication group gets the scripts of both `replica` and `failover`, because Pods of the old template still need
+    theirs while the topology changes.
     """
-    here = Path(__file__).parents[1] / "scripts"
+    script_dir = Path(__file__).parents[1] / "scripts"
     scripts = (*SCRIPTS, WATCHDOG) if isinstance(args, ReplicationSettings) else SCRIPTS
     limit = args.resources.limits.memory
     return {
         BASE: base_file(args),
         LIVE: live_file(args),
         DEFAULTS: json.dumps(_server_defaults(args), sort_keys=True),
-        NEWER: json.dumps(_only_newer(args), sort_keys=True),
+        NEWER: json.dumps(_unsupported_by_older_versions(args), sort_keys=True),
         MEMORY: str(size_bytes(limit)) if limit else "",
-        **{name: (here / name).read_text() for name in scripts},
+        **{name: (script_dir / name).read_text() for name in scripts},
     }
 
 
 def start_script(args: Settings) -> str:
-    """The script that a server's container runs."""
+    """Return the name of the script that the server container runs."""
     return WATCHDOG if isinstance(args, ReplicaSettings) else "start.sh"
 
 
 def start_hash(data: Mapping[str, str]) -> str:
-    """Changes when a server has to be started anew to have the files in effect.
+    """Return a hash of the files in `data` that take effect only when a server restarts.
 
-    Settings that the agents apply to running servers aren't part of it, nor is the script of the probes, which is read
-    on each run.
+    It excludes the settings that the agents apply at run time, and the scripts that are read on each invocation.
     """
     read_at_start = "\0".join(data[name] for name in (BASE, "start.sh", WATCHDOG) if name in data)
     return sha256(read_at_start.encode()).hexdigest()[:16]
 
 
 def base_file(args: Settings) -> str:
-    """What takes a start of the server. What the component owns comes last: of two lines the last one holds."""
-    return _file(_of(args, live=False), _owned_at_start(args), "Pods are replaced when this changes.")
+    """Render the settings that require a restart. Reserved directives come last, so that they take precedence."""
+    return _render_file(
+        _settings_by_reload(args, live=False), _owned_at_start(args), "Pods are replaced when this changes."
+    )
 
 
 def live_file(args: Settings) -> str:
-    """What a server takes while it runs: the agents apply it at once, and no Pod is replaced."""
-    return _file(_of(args, live=True), _owned_live(args), "Running servers are told when this changes.")
+    """Render the settings that the agents apply to running servers, without replacing a Pod."""
+    return _render_file(
+        _settings_by_reload(args, live=True), _owned_live(args), "Running servers are told when this changes."
+    )
 
 
 def settings_input(args: Settings) -> dict[str, dict[str, str]]:
-    """The settings as a preview shows them: `live` are applied to running servers, `restart` replace Pods.
+    """Return the settings for a preview: `live` ones are applied at run time, and `restart` ones replace Pods.
 
-    Values are as the server tells them. None is secret: passwords are refused in the stack config.
+    Values are normalized as by `CONFIG GET`. None is secret, because validation rejects passwords in `config`.
     """
-    return {"live": {**_of(args, live=True), **_owned_live(args)}, "restart": _of(args, live=False)}
+    return {
+        "live": {**_settings_by_reload(args, live=True), **_owned_live(args)},
+        "restart": _settings_by_reload(args, live=False),
+    }
 
 
-def _file(chosen: Mapping[str, str], owned: Mapping[str, str], how: str) -> str:
+def _render_file(chosen: Mapping[str, str], owned: Mapping[str, str], how: str) -> str:
     lines = [
         "# Written by Pulumi from the stack config. Changes by hand are lost.",
         f"# {how}",
@@ -100,81 +107,78 @@ def _file(chosen: Mapping[str, str], owned: Mapping[str, str], how: str) -> str:
     return "\n".join(lines)
 
 
-def _of(args: Settings, *, live: bool) -> dict[str, str]:
-    """Our defaults, and over them what the stack config says: those that a running server takes, or the others."""
+def _settings_by_reload(args: Settings, *, live: bool) -> dict[str, str]:
+    """Return the normalized settings that `CONFIG SET` accepts if `live` is true, and otherwise the others."""
     kinds, start_only = settings_of(args.server_image), start_only_of(args.server_image)
     defaults = defaults_of(args.server_image)
     return {
         name: canonical(name, value, kind=kinds[name], defaults=defaults)
-        for name, value in sorted(_chosen(args).items())
+        for name, value in sorted(_effective_settings(args).items())
         if (name not in start_only) is live
     }
 
 
 def _server_defaults(args: Settings) -> dict[str, str]:
-    """What a setting goes back to that is taken out of the stack config.
+    """Return Valkey's defaults, to which an agent resets a setting that was removed from `config`.
 
-    Where the image's version is not one that was asked, those of the known lines: the defaults of a setting that two
-    lines have hardly ever differ, and an agent looks up only what its server was told, and so has.
+    For an image of an unknown version, the defaults of all known versions are merged. That is safe because defaults
+    rarely differ between versions, and an agent only resets settings that its server has accepted.
     """
     start_only = start_only_of(args.server_image)
 
-    def may_go(name: str) -> bool:
-        # What is owned stays, but for what only some versions have: an image may not tell its own.
+    def is_resettable(name: str) -> bool:
+        # Reserved directives are always set, except this one: it is omitted if the image has no version tag.
         return (name == SAVE_BEHAVIOR and args.cluster_mode) or not owned_reason(name, cluster=args.cluster_mode)
 
     return {
         name: value
         for name, value in defaults_of(args.server_image).items()
-        if may_go(name) and name not in WIRE_WORDS and name not in start_only
+        if is_resettable(name) and name not in WIRE_WORDS and name not in start_only
     }
 
 
 def keeps_data(args: Settings) -> bool:
-    """Whether a server that is told to stop leaves its data on a volume: it writes a log, or snapshots now and then.
-
-    A volume alone keeps nothing.
-    """
-    chosen = _chosen(args)
+    """Return whether the data survives a graceful stop. That requires a volume, and either AOF or RDB save points."""
+    chosen = _effective_settings(args)
     return args.persistence is not None and (chosen["appendonly"] == "yes" or bool(chosen["save"].strip()))
 
 
-def _only_newer(args: Settings) -> dict[str, str]:
-    """Older version line → the live settings, as they are declared, that its running servers can't have.
+def _unsupported_by_older_versions(args: Settings) -> dict[str, str]:
+    """Return, for each older minor version, the space-separated live settings that its servers cannot apply.
 
-    For the agents of Pods that an upgrade hasn't replaced yet: their servers take all the others. No lines where the
-    image tells no version, since nobody knows which are older.
+    During an upgrade, the agents of Pods that are not yet replaced skip these settings and apply the rest. The result
+    is empty if the image tag has no version.
     """
     declared = sorted(settings_input(args)["live"].items())
 
-    def lacking(older: str) -> Iterator[str]:
+    def unsupported(older: str) -> Iterator[str]:
         kinds, start_only = settings_of(older), start_only_of(older)
         for name, value in declared:
             if name not in kinds or name in start_only or value_problem(name, kinds[name], value):
                 yield name
 
-    lines = {line: " ".join(lacking(image_of(line))) for line in older_lines(args.server_image)}
-    # Of 9.0, which has no tables here, it is known of what nobody chose.
+    lines = {line: " ".join(unsupported(image_of(line))) for line in older_lines(args.server_image)}
+    # The catalog does not cover 9.0, so only the directive that the component itself adds is listed for it.
     return {**lines, "9.0": SAVE_BEHAVIOR} if SAVE_BEHAVIOR in dict(declared) else lines
 
 
 def node_timeout_ms(args: ClusterSettings) -> int:
-    """The `cluster-node-timeout` that the servers run with, in milliseconds."""
-    return int(_chosen(args)["cluster-node-timeout"])
+    """Return the effective `cluster-node-timeout`, in milliseconds."""
+    return int(_effective_settings(args)["cluster-node-timeout"])
 
 
-def _chosen(args: Settings) -> dict[str, str]:
-    """Our defaults, and over them what the stack config says. Words are spelt as the server tells them."""
+def _effective_settings(args: Settings) -> dict[str, str]:
+    """Return `config` merged over the component's defaults, with boolean and enum values normalized."""
     kinds = settings_of(args.server_image)
 
-    def spelt(name: str, value: str) -> str:
+    def normalize(name: str, value: str) -> str:
         kind = kinds.get(name, "")
         return canonical(name, value, kind=kind, defaults={}) if kind.split(" ")[0] in ("bool", "enum") else value
 
-    chosen = {**_defaults(args), **{name: spelt(name, str(value)) for name, value in args.config.items()}}
+    chosen = {**_defaults(args), **{name: normalize(name, str(value)) for name, value in args.config.items()}}
     if args.resources.limits.memory:
         buffer = replica_buffer(size_bytes(args.resources.limits.memory), memory_bytes(chosen["maxmemory"]))
-        # Of two entries for one kind of client the last one holds.
+        # The last entry for a client class wins, so a replica limit in `config` overrides this one.
         chosen[BUFFERS] = f"replica {buffer} 0 0 {chosen.get(BUFFERS, '')}"
     return chosen
 
@@ -184,10 +188,10 @@ def _defaults(args: Settings) -> dict[str, str]:
     defaults = {
         **(CLUSTER_DEFAULTS if args.cluster_mode else {}),
         **(MOVING_DEFAULTS if args.cluster_mode and is_9_or_newer(args.server_image) else {}),
-        # With a volume, the append-only file holds all but the last second; snapshots beside it would only cost forks.
+        # The AOF holds all but the last second of writes, so additional RDB snapshots would only cost forks.
         "appendonly": "yes" if persistent else "no",
         "save": "",
-        # There is a password; applications that have certificates of their own are rare.
+        # Clients authenticate with the password, and few applications have client certificates.
         **({"tls-auth-clients": "no"} if args.tls else {}),
     }
     if args.resources.limits.memory:
@@ -197,15 +201,15 @@ def _defaults(args: Settings) -> dict[str, str]:
 
 
 CLUSTER_DEFAULTS = {
-    # A shard that is lost takes its own slots away from clients, not those of the others too.
+    # If a shard is lost, the slots of the other shards stay available.
     "cluster-require-full-coverage": "no",
     "cluster-node-timeout": str(NODE_TIMEOUT_MS),
 }
 
 
 MOVING_DEFAULTS = {
-    # Writes to slots that move are paused when no more than this waits to be sent. With the server's own 0 bytes that
-    # moment hardly comes under heavy writes; so much is sent in less than a tenth of a second.
+    # Atomic slot migration pauses writes once at most this much remains to be sent. Under heavy writes, Valkey's
+    # default of 0 bytes is rarely reached. Sending 8 MB takes less than 100 ms.
     "slot-migration-max-failover-repl-bytes": "8mb",
 }
 
@@ -233,25 +237,25 @@ def _owned_live(args: Settings) -> dict[str, str]:
         return _owned_by_cluster(args)
     owned = {
         **_OWNED_BY_ALL,
-        **_enough_replicas(args),
-        # Who takes over is decided elsewhere, and has been by the time that the server is told to stop. Without a log
-        # nothing is on the disk of one that rests but what is saved at the end, whatever `save` says.
-        "shutdown-on-sigterm": "save" if args.paused and _chosen(args)["appendonly"] == "no" else "default",
+        **_min_replicas_settings(args),
+        # The agent completes any switchover before the server receives SIGTERM. Without AOF, a paused instance needs a
+        # final RDB snapshot, regardless of `save`.
+        "shutdown-on-sigterm": "save" if args.paused and _effective_settings(args)["appendonly"] == "no" else "default",
     }
     return dict(sorted(owned.items()))
 
 
-def _enough_replicas(args: ReplicationSettings) -> dict[str, str]:
-    """How many replicas a primary needs to take writes, and how lately they have to have answered.
+def _min_replicas_settings(args: ReplicationSettings) -> dict[str, str]:
+    """Return `min-replicas-to-write` and `min-replicas-max-lag`.
 
-    Where agents fail over, a primary that is cut off from all others refuses writes by itself, whatever becomes of the
-    agent beside it. Not where the loss of one replica would stop writes.
+    With Lease failover, the defaults make an isolated primary reject writes even if its agent has failed. They apply
+    only with two or more replicas, because otherwise the loss of one replica would stop writes.
     """
     lease_s = args.lease_duration_s
     fenced = lease_s is not None and args.replicas > 1
     wanted = args.min_replicas_to_write
-    at_most = MAX_LAG_S if lease_s is None else max(1, min(MAX_LAG_S, lease_s // 2))
-    lag_s = at_most if args.min_replicas_max_lag_s is None else args.min_replicas_max_lag_s
+    default_lag_s = MAX_LAG_S if lease_s is None else max(1, min(MAX_LAG_S, lease_s // 2))
+    lag_s = default_lag_s if args.min_replicas_max_lag_s is None else args.min_replicas_max_lag_s
     return {
         "min-replicas-to-write": str(wanted if wanted is not None else int(fenced)),
         "min-replicas-max-lag": str(lag_s),
@@ -260,17 +264,17 @@ def _enough_replicas(args: ReplicationSettings) -> dict[str, str]:
 
 _OWNED_BY_ALL = {
     "replica-read-only": "yes",
-    # A full copy goes over the wire, and at once: with the server's delay of 5 s each takes that much longer.
+    # Start a diskless full sync immediately. Valkey's default delay would add 5 s to each one.
     "repl-diskless-sync": "yes",
     "repl-diskless-sync-delay": "0",
-    # Nor does the copy make a detour over the replica's disk where there is nothing to lose by it.
+    # Load the RDB directly from the socket if the replica has no data to lose.
     "repl-diskless-load": "on-empty-db",
-    # A full disk would end a replica again and again, and cost the copy in its memory. Its agent tells of the disk.
+    # Otherwise a full disk would crash a replica repeatedly and lose its in-memory copy. The agent reports the disk.
     "replica-ignore-disk-write-errors": "yes",
-    # Else one that goes over the disk leaves a file there, from which a server that keeps nothing starts months later.
+    # Otherwise a disk-based sync leaves an RDB file, which a server without persistence could load months later.
     "rdb-del-sync-files": "yes",
-    # Snapshots name their place in the stream only while there is a backlog. Freed after an hour without replicas, it
-    # would leave the newest data looking older than that of a replica that was away.
+    # An RDB records the replication offset only while a backlog exists. If the backlog were freed after an hour without
+    # replicas, the newest data would appear older than that of a replica that was offline.
     "repl-backlog-ttl": "0",
     "shutdown-timeout": str(SHUTDOWN_TIMEOUT_S),
 }
@@ -278,29 +282,30 @@ _OWNED_BY_ALL = {
 
 def _owned_by_cluster(args: ClusterSettings) -> dict[str, str]:
     owned = {
-        # Else a drained primary turns into a replica of the node that took its last slot.
+        # Otherwise a drained primary becomes a replica of the node that received its last slot.
         "cluster-allow-replica-migration": "no",
         "cluster-replica-no-failover": "no",
-        # Clients verify names.
+        # TLS clients verify host names.
         "cluster-preferred-endpoint-type": "hostname" if args.tls else "ip",
         **_OWNED_BY_ALL,
     }
     if is_9_1_or_newer(args.server_image):
-        # On a full disk a server would end at the next change of the node table, and so a replica as it is elected.
+        # Otherwise a full disk crashes a server at the next write of nodes.conf, such as when a replica is elected.
         owned[SAVE_BEHAVIOR] = "best-effort"
-    # A primary that is told to stop hands its shard over first. A server that doesn't know a word doesn't start.
+    # A primary fails over to a replica on SIGTERM. Servers before 9.0 would refuse to start with this value.
     owned["shutdown-on-sigterm"] = "failover" if is_9_or_newer(args.server_image) else "default"
-    return {**owned, **(_at_rest(args) if args.paused else {})}
+    return {**owned, **(_paused_settings(args) if args.paused else {})}
 
 
-def _at_rest(args: ClusterSettings) -> dict[str, str]:
-    """For members that stop all at once and have the same data by then: nobody takes over from anybody.
+def _paused_settings(args: ClusterSettings) -> dict[str, str]:
+    """Return the overrides for a paused cluster, whose nodes stop together with equal data and must not fail over.
 
-    Running servers are told before their Pods stop; that the file says the same keeps agents from setting it back.
+    `pulumi up` applies them to the running servers before the Pods stop. They are also in the file so that the agents
+    do not revert them.
     """
-    logs = _chosen(args)["appendonly"] == "yes"
+    uses_aof = _effective_settings(args)["appendonly"] == "yes"
     return {
         "cluster-replica-no-failover": "yes",
-        # Without a log nothing is on the disk but what is saved at the end, whatever `save` says.
-        "shutdown-on-sigterm": "default" if logs else "save",
+        # Without AOF, the data needs a final RDB snapshot, regardless of `save`.
+        "shutdown-on-sigterm": "default" if uses_aof else "save",
     }

@@ -11,10 +11,10 @@ from valkeyctl.dataplane.info import BUFFERS
 from ..args.validation import Problem, memory_bytes, nearest
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Settings of the server that the component sets itself, each with the reason why a stack config may not.
+# Reserved directives: those that the component manages, each with the reason why `config` cannot set it.
 
 _OWNED: tuple[tuple[str, str], ...] = (
-    # What clients, peers, probes and the transport rely on.
+    # Networking.
     ("port bind bind-source-addr unixsocket unixsocketgroup unixsocketperm", "clients, peers and probes rely on it"),
     ("protected-mode", "the server is reached from other Pods, and a password protects it"),
     ("cluster-port", "each cluster has its own, so that no node finds another cluster at a former address"),
@@ -23,7 +23,7 @@ _OWNED: tuple[tuple[str, str], ...] = (
         "write tls beside config",
     ),
     ("rdma-*", "Pods are reached over TCP"),
-    # What the declared topology is made with.
+    # Topology and replication.
     ("cluster-enabled cluster-config-file cluster-config-save-behavior", "it makes the instance a cluster"),
     ("cluster-allow-replica-migration cluster-migration-barrier", "a replica stays with the shard that declares it"),
     ("cluster-replica-no-failover", "the cluster heals itself by failing over"),
@@ -41,7 +41,7 @@ _OWNED: tuple[tuple[str, str], ...] = (
     ("rdb-del-sync-files", "a server that keeps nothing must not start with what it once copied"),
     ("repl-backlog-ttl", "it is by their place in the stream that copies are compared"),
     ("import-mode", "it is for moving data into an instance, not for running one"),
-    # Secrets and rights.
+    # Authentication and ACL.
     ("requirepass primaryauth primaryuser", "a password never stands in a stack config; name a Secret under auth"),
     ("aclfile user tls-auth-clients-user", "users aren't available yet"),
     ("rename-command", "probes and `pulumi up` need the commands under their names"),
@@ -56,11 +56,12 @@ _OWNED: tuple[tuple[str, str], ...] = (
     ("shutdown-on-sigterm shutdown-on-sigint shutdown-timeout", "a stopping primary first hands over to its replica"),
 )
 
-#: Directives that no server lists as a setting, so that a typo can be told from them.
+#: Valid directives that `CONFIG GET` does not list. They are candidates for spelling suggestions.
 DIRECTIVES = ("include", "loadmodule", "rename-command", "user")
 
 
-#: The same where the servers don't run in cluster mode: looked at first, since it knows better what to do instead.
+#: Directives that are also reserved in a replication group. These entries take precedence, because their reasons are
+#: more specific.
 _OWNED_BY_DATASETS: tuple[tuple[str, str], ...] = (
     ("cluster-*", "it is a cluster's; only `architecture: cluster` has it"),
     ("min-replicas-to-write", "write minReplicasToWrite beside config"),
@@ -70,70 +71,69 @@ _OWNED_BY_DATASETS: tuple[tuple[str, str], ...] = (
 
 
 def owned_reason(name: str, *, cluster: bool = True) -> str:
-    """Why a stack config may not set `name`; "" when it may. `cluster`: whether the servers run in cluster mode."""
+    """Return why `config` cannot set `name`, or "" if it can. `cluster` is whether the servers run in cluster mode."""
     table = _OWNED if cluster else (*_OWNED_BY_DATASETS, *_OWNED)
-    return next((why for patterns, why in table if any(fnmatchcase(name, p) for p in patterns.split())), "")
+    return next((reason for patterns, reason in table if any(fnmatchcase(name, p) for p in patterns.split())), "")
 
 
 def owned_table() -> tuple[tuple[str, str], ...]:
-    """(setting or pattern, reason) of all that is owned, in the order of the table; for the reference."""
+    """Return `(directive or glob pattern, reason)` for each reserved directive, for the generated reference."""
     return _patterns(_OWNED)
 
 
 def owned_by_datasets() -> tuple[tuple[str, str], ...]:
-    """The same of what is owned beside that where the servers don't run in cluster mode."""
+    """Return the entries that are reserved in a replication group in addition to those of `owned_table`."""
     return _patterns(_OWNED_BY_DATASETS)
 
 
 def _patterns(table: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
-    return tuple((pattern, why) for patterns, why in table for pattern in patterns.split())
+    return tuple((pattern, reason) for patterns, reason in table for pattern in patterns.split())
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# How much of a Pod's memory the dataset may take.
+# Memory sizing.
 
-#: Share of the memory limit that `maxmemory` is by default, in per cent.
+#: Default `maxmemory`, as a percentage of the memory limit.
 #:
-#: The rest is for what `maxmemory` does not count: pages that are copied while a child writes the dataset to a replica
-#: or to disk (with every key rewritten meanwhile, all of it once more), buffers of replicas and the replication
-#: backlog, buffers of clients, fragmentation, and the server itself. An instance that persists forks by itself, over
-#: and over as its append-only file grows, and most under the heaviest writes; one that doesn't forks only when a
-#: replica needs a full copy.
+#: The rest is headroom for memory that `maxmemory` does not bound: copy-on-write pages during a fork (up to the whole
+#: dataset if every key is rewritten), replica and client buffers, the replication backlog, fragmentation, and the
+#: server itself. A persistent instance needs more, because it forks for every AOF rewrite, most often under the
+#: heaviest writes. An in-memory instance forks only for a full sync.
 SHARE_IN_MEMORY = 75
 SHARE_PERSISTENT = 60
 
-#: Below this a server with a backlog, a few clients and no keys does not stay alive.
+#: Minimum memory limit of a server. It covers the backlog and a few clients, without any keys.
 LEAST_LIMIT = "32Mi"
 
 
 def default_maxmemory(limit_bytes: int, *, persistent: bool) -> int:
-    """Bytes of `maxmemory` for a memory limit."""
+    """Return the default `maxmemory` in bytes for a container memory limit."""
     return limit_bytes * (SHARE_PERSISTENT if persistent else SHARE_IN_MEMORY) // 100
 
 
 def replica_buffer(limit_bytes: int, maxmemory: int) -> int:
-    """Bytes that may wait for a replica: half of what the dataset leaves free. Never 0, which would be no limit.
+    """Return the replica output buffer limit in bytes: half of the memory above `maxmemory`, and never 0 (unlimited).
 
-    A replica that is lost without a word is written to until it counts as gone, for a minute. The other half is for all
-    else; and keys that move to another shard wait in a buffer of their own, for which the same limit holds.
+    A primary keeps buffering for an unresponsive replica until it times out after a minute. The other half covers all
+    other overhead. Slot migration uses a separate buffer with the same limit.
     """
     return max(1, (limit_bytes - maxmemory) // 2)
 
 
-#: Below this an agent does not get through a heal: it takes 40 MiB with all that it may import, and a plan on top.
+#: Minimum memory limit of an agent. A reconcile needs 40 MiB with all modules imported, plus memory for the plan.
 LEAST_AGENT_LIMIT = "64Mi"
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What a stack config may say under `config`: names and values of the server's settings, checked and written safely.
+# Validation of the names and values under `config`.
 
-#: As a program or a stack config gives it. A list is for the settings that have several entries (`save`).
+#: A value under `config`. Lists are for settings with several entries, such as `save`.
 ConfigValue = str | int | bool | tuple[str | int, ...] | list[str | int]
 
 _CLASSES = ("normal", "replica", "pubsub")
 _EVENTS = "Ag$lshzxeKEtmdn"
 
-#: The server's old names of settings that it has under new ones too. One name for one thing, here.
+#: Legacy directive name → current name. Only the current names are accepted.
 WIRE_WORDS = {
     "masterauth": "primaryauth",
     "masteruser": "primaryuser",
@@ -154,7 +154,11 @@ WIRE_WORDS = {
 
 
 def plain(config: object) -> tuple[dict[str, str], list[Problem]]:
-    """The settings as text (true is "yes", a list is its entries with a blank between them), and what can't be that."""
+    """Convert the values of `config` to strings. Return them, and a problem for each value that is invalid.
+
+    Booleans become "yes" or "no", and lists are joined with spaces. Control characters are rejected, because a line
+    break would inject another directive into `valkey.conf`.
+    """
     if not isinstance(config, Mapping):
         return {}, [Problem((), config, "must be a mapping of the server's settings")]
     texts: dict[str, str] = {}
@@ -162,8 +166,8 @@ def plain(config: object) -> tuple[dict[str, str], list[Problem]]:
     for name, value in config.items():
         text = _text(value)
         if text is None:
-            what = "must be text, a whole number, true or false, or a list of texts"
-            problems.append(Problem((str(name),), value, what))
+            reason = "must be text, a whole number, true or false, or a list of texts"
+            problems.append(Problem((str(name),), value, reason))
         elif re.search(r"[\x00-\x1f\x7f\u0085\u2028\u2029]", text):
             problems.append(Problem((str(name),), value, "has a line break or another control character"))
         else:
@@ -174,17 +178,20 @@ def plain(config: object) -> tuple[dict[str, str], list[Problem]]:
 def check(
     config: Mapping[str, str], settings: Mapping[str, str], server: str, *, cluster: bool = True
 ) -> Iterator[Problem]:
-    """What is wrong with the settings, one problem for each.
+    """Yield one problem for each setting that is reserved, unknown, has a legacy name or has an invalid value.
 
-    `settings` is what the server has (name → kind), `server` how to call it ("Valkey 9.1"), `cluster` whether it runs
-    in cluster mode.
+    Args:
+        config: The settings to check, as returned by `plain`.
+        settings: Map from each directive that the server supports to its kind; see `versions.SETTINGS`.
+        server: Name of the server for messages, such as "Valkey 9.1".
+        cluster: Whether the server runs in cluster mode.
     """
     for name, value in config.items():
         reason = owned_reason(WIRE_WORDS.get(name, name), cluster=cluster)
         if reason:
             yield Problem((name,), value, f"is set by the component: {reason}")
         elif name not in settings:
-            yield Problem((name,), value, _unknown(name, settings, server))
+            yield Problem((name,), value, _unknown_setting(name, settings, server))
         elif name in WIRE_WORDS:
             yield Problem((name,), value, f"call it {WIRE_WORDS[name]}")
         elif problem := value_problem(name, settings[name], value):
@@ -192,7 +199,7 @@ def check(
 
 
 def value_problem(name: str, kind: str, value: str) -> str:
-    """Why the server would refuse a value; "" when nothing is known against it."""
+    """Return why the server would reject `value`, or "" if there is no known reason."""
     word, *rest = kind.split(" ")
     checks: dict[str, Callable[[str, list[str]], str]] = {
         "bool": lambda v, _: "" if v.lower() in ("yes", "no") else "must be true or false",
@@ -218,10 +225,10 @@ def _text(value: object) -> str | None:
     return None
 
 
-def _unknown(name: str, settings: Mapping[str, str], server: str) -> str:
-    # Owned ones too: whoever misspelt one is led to the reason why it can't be set.
-    offered = [name for name in (*settings, *DIRECTIVES) if name not in WIRE_WORDS]
-    return f"{server} has no such setting{nearest(name, offered)}"
+def _unknown_setting(name: str, settings: Mapping[str, str], server: str) -> str:
+    # Reserved directives are suggested too, so that a user who misspelled one then learns why it cannot be set.
+    candidates = [name for name in (*settings, *DIRECTIVES) if name not in WIRE_WORDS]
+    return f"{server} has no such setting{nearest(name, candidates)}"
 
 
 def _enum_problem(value: str, words: list[str]) -> str:
@@ -246,7 +253,7 @@ def _memory_problem(value: str, limits: list[str]) -> str:
 def _limits_problem(value: int, limits: list[str]) -> str:
     if not limits or int(limits[0]) <= value <= int(limits[1]):
         return ""
-    # An upper end that is the end of the server's number type tells a person nothing.
+    # Omit a maximum that is only the limit of the server's integer type.
     if int(limits[1]) >= 2**31 - 1 and value < int(limits[0]):
         return f"must be at least {limits[0]}"
     return f"must be {limits[0]} to {limits[1]}"
@@ -262,22 +269,22 @@ def _save_problem(value: str) -> str:
 
 def _buffer_limit_problem(value: str) -> str:
     words = value.split()
-    how = 'must be "<class> <hard limit> <soft limit> <soft seconds>", like "replica 256mb 64mb 60"'
+    usage = 'must be "<class> <hard limit> <soft limit> <soft seconds>", like "replica 256mb 64mb 60"'
     if not words or len(words) % 4:
-        return how
-    for at in range(0, len(words), 4):
-        name, hard, soft, seconds = words[at : at + 4]
+        return usage
+    for index in range(0, len(words), 4):
+        name, hard, soft, seconds = words[index : index + 4]
         if name not in _CLASSES:
             return f"has no client class {name}: {', '.join(_CLASSES)}{nearest(name, _CLASSES)}"
         if _memory_problem(hard, []) or _memory_problem(soft, []) or not re.fullmatch(r"[0-9]{1,9}", seconds):
-            return how
+            return usage
     return ""
 
 
 def _percentiles_problem(value: str) -> str:
     words = value.split()
-    good = all(re.fullmatch(r"\d{1,3}(\.\d+)?", word) and float(word) <= 100 for word in words)
-    return "" if good else 'must be percentiles from 0 to 100, like "50 99 99.9"'
+    valid = all(re.fullmatch(r"\d{1,3}(\.\d+)?", word) and float(word) <= 100 for word in words)
+    return "" if valid else 'must be percentiles from 0 to 100, like "50 99 99.9"'
 
 
 def _events_problem(value: str) -> str:
@@ -293,16 +300,16 @@ _GRAMMARS: dict[str, Callable[[str], str]] = {
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Values of the server's settings in the words in which the server itself tells them, so that the two can be compared.
+# Normalization of values to the form that `CONFIG GET` returns, so that desired and actual values can be compared.
 #
-# `CONFIG GET` tells bytes where a file may say `100mb`, and lower case where it may say `YES`. What a grammar of its
-# own leaves open (the order of letters, say) is compared by `valkeyctl.dataplane.info`.
+# For example, `100mb` becomes a number of bytes, and `YES` becomes `yes`. `valkeyctl.dataplane.info` handles the
+# remaining differences of directives with their own syntax, such as the order of flag letters.
 
 
 def canonical(name: str, value: str, *, kind: str, defaults: Mapping[str, str]) -> str:
-    """A value that `server_config.check` accepts, as the server would tell it.
+    """Normalize a value that `check` accepts to the form that `CONFIG GET` returns.
 
-    `defaults` are the server's: a setting of several entries that names only some of them has the others from there.
+    `defaults` are the server's defaults. They supply the client classes that `client-output-buffer-limit` omits.
     """
     word, *words = kind.split(" ")
     if name == BUFFERS:
@@ -316,7 +323,7 @@ def _bytes_or_percent(value: str) -> str:
     return f"{int(value[:-1])}%" if value.endswith("%") else str(memory_bytes(value))
 
 
-#: Kind → how the server tells a value of it.
+#: Kind of directive → function that normalizes its value.
 _SPELLINGS: dict[str, Callable[[str], str]] = {
     "bool": str.lower,
     "int": lambda value: str(int(value)),
@@ -328,9 +335,9 @@ _SPELLINGS: dict[str, Callable[[str], str]] = {
 
 
 def _classes(value: str) -> dict[str, tuple[str, ...]]:
-    """Client class → hard limit, soft limit, seconds."""
+    """Parse `client-output-buffer-limit` into a map from client class to (hard limit, soft limit, seconds)."""
     words = value.replace("slave", "replica").split()
-    return {words[at]: tuple(words[at + 1 : at + 4]) for at in range(0, len(words), 4)}
+    return {words[index]: tuple(words[index + 1 : index + 4]) for index in range(0, len(words), 4)}
 
 
 def _buffers(classes: Mapping[str, tuple[str, ...]]) -> str:

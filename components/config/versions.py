@@ -21,10 +21,10 @@ DEFAULTS: dict[str, dict[str, str]] = {version: entry["defaults"] for version, e
 """For each minor version, the default value of each directive that `CONFIG SET` accepts."""
 
 REPOSITORY = "valkey/valkey"
-#: Version line → the release that is run when the line is asked for. The newest line is the default.
+#: Minor version → the release that it selects.
 RELEASES = {"8.1": "8.1.8", "9.1": "9.1.2"}
 DEFAULT_LINE = "9.1"
-#: The oldest line whose protocol and settings this project speaks.
+#: The oldest supported minor version.
 OLDEST = (8, 0)
 
 _RELEASE = re.compile(r"((?:0|[1-9]\d*)\.(?:0|[1-9]\d*))(?:\.(?:0|[1-9]\d*))?")
@@ -38,7 +38,10 @@ _REFERENCE = re.compile(
 
 
 def reference_problem(image: str, like: str) -> str:
-    """Why `image` names no image for good; "" when it does. `like`: an example, with a tag."""
+    """Return why `image` is not an image reference with a tag or digest, or "" if it is one.
+
+    `like` is an example reference with a tag, for the message.
+    """
     match = _REFERENCE.fullmatch(image)
     if not match:
         return f"not an image reference; written like {like}"
@@ -49,107 +52,107 @@ def reference_problem(image: str, like: str) -> str:
 
 
 def image_problem(image: str) -> str:
-    """Why `image` can't be used; "" when it can, as far as a reference tells."""
+    """Return why `image` is not a usable server image, or "". Only the reference is checked, not the image."""
     if problem := reference_problem(image, f"{REPOSITORY}:{RELEASES[DEFAULT_LINE]}"):
         return problem
     version = version_of(image)
     if version and version < OLDEST:
-        return f"Valkey before {OLDEST[0]}.{OLDEST[1]} isn't supported; the versions are {_lines()}"
+        return f"Valkey before {OLDEST[0]}.{OLDEST[1]} isn't supported; the versions are {_describe_versions()}"
     return ""
 
 
 def version_problem(version: str) -> str:
-    """Why `version` can't be asked for; "" when it can: a known line ("9.1"), or any release of one ("9.1.1").
+    """Return why `version` is invalid, or "" for a known minor version ("9.1") or any release of one ("9.1.1").
 
-    Any: a release that was declared once stays valid when the project goes on to the next.
+    Any release is accepted, so that a pinned one stays valid when `RELEASES` is updated.
     """
     match = _RELEASE.fullmatch(version)
     if match and match[1] in RELEASES:
         return ""
-    taken = match and not image_problem(image_of(version))
-    instead = f"write `image: {image_of(version)}`" if taken else "another one can be named by its image"
-    return f"not a version that is known here: {_lines()} ({instead})"
+    usable_as_image = match and not image_problem(image_of(version))
+    instead = f"write `image: {image_of(version)}`" if usable_as_image else "another one can be named by its image"
+    return f"not a version that is known here: {_describe_versions()} ({instead})"
 
 
 def image_of(version: str) -> str:
-    """The image of a version."""
+    """Return the official image for a minor version or a release."""
     return f"{REPOSITORY}:{RELEASES.get(version, version)}"
 
 
 def version_of(image: str) -> tuple[int, int] | None:
-    """Major and minor version as the image's tag tells them; None where it tells none (a digest, a name)."""
+    """Return the major and minor version in the image tag, or None if there is no tag or it is not a version."""
     match = _REFERENCE.fullmatch(image)
     tag = _TAG.fullmatch((match["tag"] or "").lstrip(":")) if match else None
     return (int(tag[1]), int(tag[2])) if tag else None
 
 
 def is_9_or_newer(image: str) -> bool:
-    """Whether the image's server surely has what came with 9.0; not where its tag tells no version."""
+    """Return whether the image tag is version 9.0 or later. False if the tag has no version."""
     version = version_of(image)
     return version is not None and version >= (9, 0)
 
 
 def is_9_1_or_newer(image: str) -> bool:
-    """The same of what came with 9.1."""
+    """Return whether the image tag is version 9.1 or later. False if the tag has no version."""
     version = version_of(image)
     return version is not None and version >= (9, 1)
 
 
 def settings_of(image: str) -> dict[str, str]:
-    """The settings, name → kind, that the image's server has.
+    """Return the directives that the image's server supports, as a map from name to kind.
 
-    Where its version is not one that was asked, those of all known lines together: refusing what a server may well have
-    would be worse than finding out when it starts.
+    For a version that is not in the catalog, return the union of all known versions: rejecting a valid directive would
+    be worse than detecting an invalid one when the server starts.
     """
-    return _of_line(SETTINGS, image)
+    return _table_for(SETTINGS, image)
 
 
 def start_only_of(image: str) -> frozenset[str]:
-    """The settings that the image's server refuses while it runs.
+    """Return the directives that the image's server rejects in `CONFIG SET`.
 
-    Where its version is not one that was asked, those of all known lines: a Pod that is replaced without need is better
-    than a setting that is never in effect.
+    For a version that is not in the catalog, return the union of all known versions: an unnecessary Pod replacement is
+    better than a setting that never takes effect.
     """
-    line = _line_of(image)
+    line = _minor_version(image)
     return START_ONLY[line] if line in START_ONLY else frozenset[str]().union(*START_ONLY.values())
 
 
 def defaults_of(image: str) -> dict[str, str]:
-    """Name → default of the settings that can be changed while the image's server runs; see `settings_of`."""
-    return _of_line(DEFAULTS, image)
+    """Return the default of each directive that `CONFIG SET` accepts. Unknown versions are as in `settings_of`."""
+    return _table_for(DEFAULTS, image)
 
 
 def older_lines(image: str) -> tuple[str, ...]:
-    """The known lines before that of the image; none where its tag tells no version."""
+    """Return the known minor versions that are older than the image's, or none if the tag has no version."""
     version = version_of(image)
     return tuple(line for line in RELEASES if version and _numbers(line) < version)
 
 
 def version_label(image: str) -> str | None:
-    """The value of the label `app.kubernetes.io/version`; None where the image's tag tells no version."""
+    """Return the value of the label `app.kubernetes.io/version`, or None if the image tag has no version."""
     match = _REFERENCE.fullmatch(image)
     tag = _TAG.fullmatch((match["tag"] or "").lstrip(":")) if match else None
     return ".".join(part for part in tag.groups() if part) if tag else None
 
 
-def _line_of(image: str) -> str:
+def _minor_version(image: str) -> str:
     version = version_of(image)
     return f"{version[0]}.{version[1]}" if version else ""
 
 
-def _of_line(tables: dict[str, dict[str, str]], image: str) -> dict[str, str]:
-    line = _line_of(image)
+def _table_for(tables: dict[str, dict[str, str]], image: str) -> dict[str, str]:
+    line = _minor_version(image)
     if line in tables:
         return tables[line]
-    together: dict[str, str] = {}
+    merged: dict[str, str] = {}
     for known in sorted(tables, key=_numbers):
-        together |= tables[known]
-    return together
+        merged |= tables[known]
+    return merged
 
 
 def _numbers(line: str) -> tuple[int, ...]:
     return tuple(int(part) for part in line.split("."))
 
 
-def _lines() -> str:
+def _describe_versions() -> str:
     return ", ".join(f"{line} ({RELEASES[line]})" for line in sorted(RELEASES, key=_numbers, reverse=True))

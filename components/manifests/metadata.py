@@ -14,34 +14,33 @@ if TYPE_CHECKING:
     from pulumi_kubernetes.meta.v1 import ObjectMetaArgsDict
 
 VERSION_LABEL = "app.kubernetes.io/version"
-#: Changes when a server must be started anew to have its files in effect. In the Pod template, so that Pods count as
-#: outdated then.
+#: Pod template annotation with the hash of the files that require a restart. A change marks the Pods as outdated.
 CONFIG_ANNOTATION = "valkeyctl/config"
-#: Changes when the agent's code does: a mounted ConfigMap changes under a running agent, which takes no notice.
+#: Pod template annotation with the digest of the agent bundle, because a running agent does not reload its code.
 AGENT_ANNOTATION = "valkeyctl/agent"
-#: A person's word that all Pods are to be replaced: any text, and another one than before.
+#: Pod template annotation with the value of `restart`. A new value replaces all Pods.
 RESTART_ANNOTATION = "valkeyctl/restart"
-#: Pulumi would otherwise wait for Pods or endpoints, and one stuck Pod would keep the correcting `up` from its turn.
-#: What is waited for, and how long, is the topology resource's business.
+#: Otherwise Pulumi waits for Pods or endpoints, and one stuck Pod would block the `pulumi up` that fixes it. The
+#: dynamic resources do the waiting, with their own timeouts.
 NO_WAIT = {"pulumi.com/skipAwait": "true"}
-#: Server-side apply refuses a field that somebody else has written since (`kubectl patch`, `edit`, `scale`), and so
-#: fails the `up` that is to put it back. Only the instance's own objects carry this: `Preflight` has refused all
-#: others.
-#: An annotation and no option of the provider's: it holds under a provider of the program's own too.
+#: Forces server-side apply. Otherwise a field changed by `kubectl patch`, `edit` or `scale` causes a conflict that
+#: fails the `pulumi up` that would revert it. This is safe because `Preflight` rejects objects of other owners. It is
+#: an annotation instead of a provider option so that it also works with a provider that the program passes in.
 PUT_BACK = {"pulumi.com/patchForce": "true"}
 
 
 def selector(instance: str, shard: int | None = None) -> dict[str, str]:
-    """The labels by which an instance's Pods are selected, or those of one shard. Immutable once written."""
+    """Return the labels that select the Pods of an instance, or of one shard. They must never change."""
     labels = {NAME_LABEL: "valkey", INSTANCE_LABEL: instance}
     return labels if shard is None else {**labels, SHARD_LABEL: str(shard)}
 
 
 @dataclass(frozen=True)
 class Identity:
-    """What the metadata of all objects of an instance have in common.
+    """The values that the metadata of all objects of an instance share.
 
-    `owner` is `<organization>/<project>/<stack>/<instance>`; `version` the server's, None where the image tells none.
+    `owner` is `<organization>/<project>/<stack>/<instance>`. `version` is the server version, or None if the image tag
+    has none.
     """
 
     instance: str
@@ -51,18 +50,18 @@ class Identity:
     architecture: str = CLUSTER
 
     def labels(self, shard: int | None = None) -> dict[str, str]:
-        """The standard labels, with the shard where the object is one's."""
+        """Return the standard labels, including the shard label if `shard` is given."""
         return instance_labels(self.instance, self.architecture) | selector(self.instance, shard)
 
     def pod_labels(self, shard: int) -> dict[str, str]:
-        """Those of a Pod. Only Pods carry the version: else a new one would be a change of every object there is."""
+        """Return the labels of a Pod. Only Pods have the version label, so that an upgrade changes no other labels."""
         labels = self.labels(shard)
         return labels | {VERSION_LABEL: self.version} if self.version else labels
 
     def metadata(
         self, name: str, *, shard: int | None = None, annotations: Mapping[str, str] | None = None
     ) -> ObjectMetaArgsDict:
-        """The metadata of one object."""
+        """Return the metadata of the object `name`, with the owner annotation and any additional `annotations`."""
         return {
             "name": name,
             "namespace": self.namespace,

@@ -14,25 +14,27 @@ if TYPE_CHECKING:
     from pulumi_kubernetes.networking.v1 import NetworkPolicySpecArgsDict
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The Services: one that clients connect to, one that gives each Pod its name.
+# Services.
 
 _CLIENTS: ServicePortArgsDict = {"name": "valkey", "port": CLIENT_PORT, "target_port": "valkey", "protocol": "TCP"}
 
 
 def service_spec(instance: str) -> ServiceSpecArgsDict:
-    """Any ready member, as a first contact for clients; the cluster then tells them where each key is."""
+    """Return the Service of all ready members. Cluster clients use it to discover the nodes and their slots."""
     return {"type": "ClusterIP", "selector": selector(instance), "ports": [_CLIENTS]}
 
 
 def role_spec() -> ServiceSpecArgsDict:
-    """Those members that have a role. Without a selector: whoever knows the roles writes the EndpointSlice, so that a
-    switch is one write and no isolated Pod stays in it.
+    """Return the Service of a replication group's primary or replicas.
+
+    It has no selector: `pulumi up` and the agents write its EndpointSlice. A role change is then a single write, and an
+    isolated Pod cannot remain an endpoint.
     """
     return {"type": "ClusterIP", "ports": [{**_CLIENTS, "target_port": CLIENT_PORT}]}
 
 
 def headless_spec(instance: str) -> ServiceSpecArgsDict:
-    """A DNS name for each Pod, ready or not: members must find each other before any of them can serve."""
+    """Return the headless Service. It includes unready Pods, because members must connect before they can be ready."""
     return {
         "type": "ClusterIP",
         "cluster_ip": "None",
@@ -43,23 +45,22 @@ def headless_spec(instance: str) -> ServiceSpecArgsDict:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The network policy.
+# NetworkPolicy.
 
 
 def policy_spec(instance: str) -> NetworkPolicySpecArgsDict:
-    """Clients from anywhere, all else from the instance alone: the cluster bus, which has no password, and the agents.
+    """Return a NetworkPolicy that opens the client port to everyone, and all other ports only to the members.
 
-    Agents prove to one another that they know the password; nobody else has anything to ask them. But for the kubelet:
-    its probes come from the Pod's own node, from where Kubernetes has every policy let traffic pass.
-
-    Members reach each other on every port, whatever it was when their Pods were made.
+    This protects the cluster bus, which has no authentication, and the agents' peer API. Kubelet probes still work,
+    because Kubernetes always allows traffic from a Pod's own node. Members can reach each other on any port, so Pods
+    that were created with other ports stay connected.
     """
-    own: LabelSelectorArgsDict = {"match_labels": selector(instance)}
+    members: LabelSelectorArgsDict = {"match_labels": selector(instance)}
     return {
-        "pod_selector": own,
+        "pod_selector": members,
         "policy_types": ["Ingress"],
         "ingress": [
             {"ports": [{"port": CLIENT_PORT, "protocol": "TCP"}]},
-            {"from_": [{"pod_selector": own}]},
+            {"from_": [{"pod_selector": members}]},
         ],
     }

@@ -43,27 +43,27 @@ if TYPE_CHECKING:
     from pulumi_kubernetes.meta.v1 import LabelSelectorArgsDict
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What the containers of a Pod have in common.
+# Building blocks that server Pods and Sentinel Pods share.
 
-#: Where the volumes are mounted, in every container that has them.
+#: Mount paths, which are the same in every container.
 CONFIG_DIR = "/etc/valkey"
-SECRET_DIR = "/etc/valkey-secret"  # noqa: S105 - a folder, no secret
+SECRET_DIR = "/etc/valkey-secret"  # noqa: S105 - a directory, not a secret
 RUN_DIR = "/run/valkey"
-#: Where agents look for it: beside the other.
+#: The agent derives this path from `RUN_DIR`.
 KEPT_DIR = f"{RUN_DIR}-kept"
 DATA_VOLUME = "data"
 KEPT_VOLUME = "kept"
 
 
-#: User and group of the server in its own images.
+#: UID and GID of the server in the official Valkey images.
 USER = 999
 
 
 def whole_pod(containers: Sequence[ContainerArgsDict], placement: Placement, *, grace_s: int) -> PodSpecArgsDict:
-    """What every Pod says of itself as a whole; `grace_s`: seconds from the request to stop until the kill."""
+    """Return the Pod spec fields that all Pods share. `grace_s` is the termination grace period in seconds."""
     spec: PodSpecArgsDict = {
         "containers": list(containers),
-        # A container that asks the API server mounts credentials for itself alone.
+        # A container that needs the API server mounts its own token.
         "automount_service_account_token": False,
         "enable_service_links": False,
         "termination_grace_period_seconds": grace_s,
@@ -80,7 +80,7 @@ def whole_pod(containers: Sequence[ContainerArgsDict], placement: Placement, *, 
 
 
 def locked_down() -> SecurityContextArgsDict:
-    """What the `restricted` Pod Security Standard asks of a container, and a root file system that nobody changes."""
+    """Return a container security context for the `restricted` Pod Security Standard, with a read-only root."""
     return {
         "allow_privilege_escalation": False,
         "read_only_root_filesystem": True,
@@ -89,25 +89,25 @@ def locked_down() -> SecurityContextArgsDict:
 
 
 def required(resources: Resources) -> ResourceRequirementsArgsDict:
-    """Requests and limits, without what isn't said."""
+    """Return the resource requirements of a container, omitting unset values."""
     return {"requests": _amounts(resources.requests), "limits": _amounts(resources.limits)}
 
 
 def pod_environment(names: Names, more: Mapping[str, str] | None = None) -> list[EnvVarArgsDict]:
-    """Which Pod this is, for the scripts and for the agent; `more` may name what stands before it as `$(POD_NAME)`."""
+    """Return the variables that identify the Pod, followed by `more`, which can reference them as in `$(POD_NAME)`."""
 
     return [
         from_field("POD_NAME", "metadata.name"),
         from_field("POD_NAMESPACE", "metadata.namespace"),
         from_field("POD_IP", "status.podIP"),
-        # What peers and clients call the server, and later its certificate is checked against.
+        # The host name that peers and clients use, and verify the TLS certificate against.
         {"name": "POD_HOST", "value": f"$(POD_NAME).{names.headless}.$(POD_NAMESPACE).svc"},
         *({"name": name, "value": value} for name, value in (more or {}).items()),
     ]
 
 
 def from_field(name: str, path: str) -> EnvVarArgsDict:
-    """A variable that says something of the Pod."""
+    """Return an environment variable whose value is the Pod field at `path`, through the downward API."""
     return {"name": name, "value_from": {"field_ref": {"api_version": "v1", "field_path": path}}}
 
 
@@ -117,23 +117,23 @@ def _amounts(amounts: Amounts) -> dict[str, str]:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Where Pods are to run: copies keep apart from one another.
+# Anti-affinity and topology spread.
 
 HOST_KEY, ZONE_KEY = "kubernetes.io/hostname", "topology.kubernetes.io/zone"
-#: Given to each Pod of a StatefulSet by Kubernetes: its ordinal.
+#: The label in which Kubernetes records the ordinal of a StatefulSet's Pod.
 ORDINAL_LABEL = "apps.kubernetes.io/pod-index"
-#: Of equal ordinals. With 1, Kubernetes scores their spread as high as the anti-affinity of a shard's copies, and
-#: at times puts a replica onto its own primary's node to even out the numbers. That copies keep apart counts more.
+#: `maxSkew` among Pods of the same ordinal. With 1, the scheduler scores the spread as high as the anti-affinity within
+#: a shard, and sometimes puts a replica on its primary's Kubernetes node. The anti-affinity matters more.
 SKEW_BY_ORDINAL = 2
 
 
 def kept_apart(copies: Mapping[str, str]) -> AffinityArgsDict:
-    """Copies, found by their labels, keep apart: on nodes of their own first, in zones of their own next."""
-    own: LabelSelectorArgsDict = {"match_labels": dict(copies)}
+    """Return a preferred anti-affinity among the Pods labeled `copies`: by Kubernetes node first, then by zone."""
+    label_selector: LabelSelectorArgsDict = {"match_labels": dict(copies)}
     return {
         "pod_anti_affinity": {
             "preferred_during_scheduling_ignored_during_execution": [
-                {"weight": weight, "pod_affinity_term": {"topology_key": key, "label_selector": own}}
+                {"weight": weight, "pod_affinity_term": {"topology_key": key, "label_selector": label_selector}}
                 for weight, key in ((100, HOST_KEY), (50, ZONE_KEY))
             ]
         }
@@ -141,10 +141,10 @@ def kept_apart(copies: Mapping[str, str]) -> AffinityArgsDict:
 
 
 def spread(voters: Mapping[str, str], *, by_ordinal: bool = False) -> list[TopologySpreadConstraintArgsDict]:
-    """Who has a vote, found by labels, spreads: so that no node and no zone holds more votes than it must.
+    """Return soft constraints that spread the Pods labeled `voters` evenly across Kubernetes nodes and zones.
 
-    `by_ordinal`: only Pods of equal ordinal are counted. Of a cluster's shards these are the first primaries, which are
-    all at ordinal 0 and have the votes; of all Pods counted together, most primaries could be on one node.
+    With `by_ordinal`, only Pods of the same ordinal are counted together. A cluster's initial primaries, which are its
+    voters, all have ordinal 0. An even spread of all Pods could still put most of them on one Kubernetes node.
     """
     constraints: list[TopologySpreadConstraintArgsDict] = [
         {
@@ -162,24 +162,25 @@ def spread(voters: Mapping[str, str], *, by_ordinal: bool = False) -> list[Topol
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The agent in a Pod: a sidecar on a stock Python image, whose code comes in a ConfigMap.
+# The agent sidecar: a stock Python image that runs the agent bundle from a ConfigMap.
 
 AGENT_CONTAINER = "agent"
 BUNDLE_DIR = "/opt/agent"
-#: Where every client of the API server looks for a Pod's credentials.
-TOKEN_DIR = "/var/run/secrets/kubernetes.io/serviceaccount"  # noqa: S105 - a folder, no secret
-#: The kubelet renews the token long before; Kubernetes' own value.
+#: The standard path at which Kubernetes clients find the ServiceAccount credentials.
+TOKEN_DIR = "/var/run/secrets/kubernetes.io/serviceaccount"  # noqa: S105 - a directory, not a secret
+#: The token lifetime that Kubernetes uses by default. The kubelet renews the token well before it expires.
 TOKEN_LIFE_S = 3607
-#: Where an agent sees that something is declared; what it is, it asks the API server.
+#: Mount path of the desired state. It only shows the agent that one exists; the agent reads it from the API server.
 DECLARED_DIR = "/etc/valkey-declared"
 _CODE, _DECLARED, _TOKEN = "agent", "declared", "agent-api"
 
 
 @dataclass(frozen=True)
 class PodAgent:
-    """The agent of an instance's Pods. `digest` is its code's: another one makes Pods outdated.
+    """The inputs of the agent container.
 
-    `environment` and `mounts` are what it has beside, by what the instance is.
+    `digest` identifies the agent bundle, and a new one marks the Pods as outdated. `environment` and `mounts` are the
+    additions for the topology and TLS.
     """
 
     names: Names
@@ -191,24 +192,24 @@ class PodAgent:
 
 
 def agent_container(agent: PodAgent) -> ContainerArgsDict:
-    """A native sidecar: an init container that goes on running (Kubernetes 1.29).
+    """Return the agent as a native sidecar: an init container that keeps running (Kubernetes 1.29 or later).
 
-    The kubelet starts it before the server, starts it anew whenever it ends, and stops it after the server. It has no
-    startup probe: the server's container would be started a second later than need be, and waits for the agent anyway.
-    Of the Pod's containers it alone has credentials for the API server.
+    The kubelet starts it before the server, restarts it whenever it exits, and stops it after the server. It has no
+    startup probe, which would delay the server container by a second; the start script waits for the agent anyway. It
+    is the only container with credentials for the API server.
     """
     return {
         "name": AGENT_CONTAINER,
         "image": agent.settings.image,
         "image_pull_policy": "IfNotPresent",
         "restart_policy": "Always",
-        # Unbuffered, deaf to the environment, and without site-packages: they would only be looked for at each start.
+        # Unbuffered output, isolated from PYTHON* variables, and no site-packages, which would only slow the start.
         "command": ["python", "-u", "-I", "-S", f"{BUNDLE_DIR}/{BUNDLE_FILE}"],
         "env": [
             *pod_environment(agent.names, agent.environment),
             {"name": "INSTANCE", "value": agent.names.instance},
             {"name": "AGENT_LOG", "value": agent.settings.log},
-            # Where the password is, not what it is: a changed one is read from the API server within seconds.
+            # A reference instead of the value, so that the agent reads a new password from the API within seconds.
             {"name": "PASSWORD_SECRET", "value": agent.password.name},
             {"name": "PASSWORD_KEY", "value": agent.password.key},
             {
@@ -237,7 +238,7 @@ def agent_container(agent: PodAgent) -> ContainerArgsDict:
             {"name": PASSWORD_VOLUME, "mount_path": SECRET_DIR, "read_only": True},
             {"name": "run", "mount_path": RUN_DIR},
             {"name": KEPT_VOLUME, "mount_path": KEPT_DIR},
-            # What a stopped server left there says how far its data goes.
+            # The agent reads the replication offset from the files of a stopped server.
             {"name": DATA_VOLUME, "mount_path": DATA_DIR, "read_only": True},
             {"name": _CODE, "mount_path": BUNDLE_DIR, "read_only": True},
             {"name": _DECLARED, "mount_path": DECLARED_DIR, "read_only": True},
@@ -248,14 +249,15 @@ def agent_container(agent: PodAgent) -> ContainerArgsDict:
 
 
 def ask(path: str) -> HTTPGetActionArgsDict:
-    """A question to the agent of the same Pod, as a probe of any of its containers asks it."""
+    """Return an HTTP GET of `path` on the Pod's agent, for a probe or hook of any container."""
     return {"path": path, "port": AGENT_PORT, "scheme": "HTTP"}
 
 
 def agent_volumes(names: Names) -> list[VolumeArgsDict]:
-    """The agent's code, and its account's credentials (which Kubernetes would else mount into every container).
+    """Return the volumes of the agent: its bundle, the desired state, and the ServiceAccount token.
 
-    What is declared may come later than the first Pods.
+    The token is projected explicitly, because automounting would expose it to every container. The desired state is
+    optional, because it may be created after the first Pods.
     """
     return [
         {"name": _CODE, "config_map": {"name": names.agent}},
@@ -284,24 +286,29 @@ def agent_volumes(names: Names) -> list[VolumeArgsDict]:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The Pod template: one server, in a Pod that meets the `restricted` Pod Security Standard on a read-only root.
+# The server Pod template. It meets the `restricted` Pod Security Standard, with read-only root file systems.
 
-#: Seconds from the request to stop until the kill: to wait for a replica that is on its way, where none is in sync, to
-#: hand over to it, and to let the others catch up.
+#: Termination grace period in seconds. It covers waiting for a syncing replica if none is in sync, the switchover, and
+#: the other replicas catching up.
 GRACE_S = 60
-#: The same where the append-only file has to reach its disk too.
+#: The grace period with persistence, which also covers flushing the AOF.
 GRACE_PERSISTENT_S = 120
 
 
 @dataclass(frozen=True)
 class ServerPod:
-    """What the Pods of one shard are made of.
+    """The inputs of the Pod template of one shard.
 
-    `config_hash` changes when the servers have to be started anew. `persistent`: the volume `data` comes from a claim,
-    else it lives and dies with the Pod. `restart`: any text, to have the Pods replaced on demand. `volumes`: what is
-    mounted beside, and `mounts` what of it the server sees. `cluster`: whether the server runs in cluster mode, and so
-    may hand over by itself. `environment` is what the scripts are told beside, and `script` the one that the server's
-    container runs. `revision` stands for all of this, for who looks at the Pods.
+    Attributes:
+        config_hash: Hash of the files that require a server restart.
+        persistent: Whether the `data` volume is a PVC instead of an emptyDir.
+        restart: Arbitrary string. A new value replaces the Pods.
+        volumes: Additional volumes.
+        mounts: Additional volume mounts of the server container.
+        cluster: Whether the server runs in cluster mode.
+        script: Name of the script that the server container runs.
+        revision: Hash of the template, recorded in an annotation to identify outdated Pods.
+        environment: Additional environment variables of the server container.
     """
 
     names: Names
@@ -324,11 +331,11 @@ class ServerPod:
 
 
 def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
-    """The template of a shard's StatefulSet. Equal arguments give equal templates: a difference marks Pods outdated."""
+    """Return the Pod template of a shard. It must be deterministic, because any change marks the Pods as outdated."""
     spec: PodSpecArgsDict = {
         "service_account_name": pod.names.agent,
-        **whole_pod([_server(pod)], pod.placement, grace_s=GRACE_PERSISTENT_S if pod.persistent else GRACE_S),
-        # The copies of a shard keep apart, and so do the primaries of all shards, of whom a majority elects.
+        **whole_pod([_server_container(pod)], pod.placement, grace_s=GRACE_PERSISTENT_S if pod.persistent else GRACE_S),
+        # Separate the members of a shard, and spread the primaries, because an election needs a majority of them.
         "affinity": kept_apart(selector(pod.names.instance, pod.shard)),
         "topology_spread_constraints": spread(selector(pod.names.instance), by_ordinal=pod.cluster),
         "init_containers": [agent_container(pod.agent)],
@@ -341,7 +348,7 @@ def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
                 **NO_MESH_ANNOTATIONS,
                 CONFIG_ANNOTATION: pod.config_hash,
                 AGENT_ANNOTATION: pod.agent.digest,
-                # Else the cluster autoscaler would never remove a node with such a Pod, for a copy of its settings.
+                # Otherwise this emptyDir, which holds only a copy of the settings, blocks the autoscaler's scale-down.
                 "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes": KEPT_VOLUME,
                 **({RESTART_ANNOTATION: pod.restart} if pod.restart else {}),
                 **({REVISION_ANNOTATION: pod.revision} if pod.revision else {}),
@@ -351,7 +358,7 @@ def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
     }
 
 
-def _server(pod: ServerPod) -> ContainerArgsDict:
+def _server_container(pod: ServerPod) -> ContainerArgsDict:
     return {
         "name": SERVER_CONTAINER,
         "image": pod.image,
@@ -361,17 +368,16 @@ def _server(pod: ServerPod) -> ContainerArgsDict:
         "ports": [{"name": "valkey", "container_port": CLIENT_PORT, "protocol": "TCP"}],
         "resources": required(pod.resources),
         "security_context": locked_down(),
-        # A server that can't start says why in its last lines; they then stand in the Pod's status.
+        # If the server fails to start, its last log lines then appear in the Pod status.
         "termination_message_policy": "FallbackToLogsOnError",
-        # From the first second on, once a second: the start may be held until another member was promoted, and a
-        # dataset takes long to load, but a small one must not wait.
-        "startup_probe": _ask_agent("/started", period_s=1, failures=3600),
-        "readiness_probe": _ask_agent("/ready", period_s=2, failures=2),
-        # Not the agent: a server that serves is not stopped because the agent beside it has a fault.
-        # A command in a container costs the node more than all else that an idle Pod does, so it is given rarely, and a
-        # server that hangs is restarted after the same minute.
-        "liveness_probe": _ask_server("live", period_s=20, failures=3),
-        "lifecycle": _before_its_end(pod),
+        # Allow an hour, because the startup gate may wait for a failover, and a large dataset loads slowly. Probe every
+        # second, so that a small one is not delayed.
+        "startup_probe": _agent_probe("/started", period_s=1, failures=3600),
+        "readiness_probe": _agent_probe("/ready", period_s=2, failures=2),
+        # Probe the server directly, so that an agent failure does not restart a healthy server. An exec probe costs
+        # more than everything else in an idle Pod, so it runs rarely. A hung server is restarted after a minute.
+        "liveness_probe": _exec_probe("live", period_s=20, failures=3),
+        "lifecycle": _lifecycle(pod),
         "volume_mounts": [
             {"name": "config", "mount_path": CONFIG_DIR, "read_only": True},
             {"name": PASSWORD_VOLUME, "mount_path": SECRET_DIR, "read_only": True},
@@ -382,19 +388,20 @@ def _server(pod: ServerPod) -> ContainerArgsDict:
     }
 
 
-def _before_its_end(pod: ServerPod) -> LifecycleArgsDict:
-    """The agent may have the server wait for a replica that is on its way, and then hands over.
+def _lifecycle(pod: ServerPod) -> LifecycleArgsDict:
+    """Return the preStop hook, in which the agent waits for a syncing replica if necessary, and then switches over.
 
-    From 9.0 on a cluster's server does that by itself (`shutdown-on-sigterm failover`). Only a process in the container
-    can ask the agent for it: its port is open to all.
+    From Valkey 9.0, a cluster node switches over by itself (`shutdown-on-sigterm failover`), so an HTTP hook that only
+    waits is enough. Otherwise a script requests the switchover from inside the container, because the agent's HTTP port
+    is not restricted to the kubelet.
     """
     if pod.cluster and is_9_or_newer(pod.image):
         return {"pre_stop": {"http_get": ask("/may-end")}}
     return {"pre_stop": {"exec_": {"command": ["sh", f"{CONFIG_DIR}/handover.sh"]}}}
 
 
-def _ask_agent(path: str, *, period_s: int, failures: int) -> ProbeArgsDict:
-    """What the agent of the same Pod says of the server. It costs no process in the container, as a command would."""
+def _agent_probe(path: str, *, period_s: int, failures: int) -> ProbeArgsDict:
+    """Return a probe that queries the agent for the server's state. Unlike an exec probe, it starts no process."""
     return {
         "http_get": ask(path),
         "period_seconds": period_s,
@@ -403,8 +410,8 @@ def _ask_agent(path: str, *, period_s: int, failures: int) -> ProbeArgsDict:
     }
 
 
-def _ask_server(question: str, *, period_s: int, failures: int) -> ProbeArgsDict:
-    """The server itself, by a command in its container."""
+def _exec_probe(question: str, *, period_s: int, failures: int) -> ProbeArgsDict:
+    """Return a probe that checks the server directly, by running `probe.sh` in its container."""
     return {
         "exec_": {"command": ["sh", f"{CONFIG_DIR}/probe.sh", question]},
         "period_seconds": period_s,
@@ -424,9 +431,10 @@ def _volumes(pod: ServerPod) -> list[VolumeArgsDict]:
                 "default_mode": 0o440,
             },
         },
-        # In memory: the password is written there in the form in which the server reads it.
+        # In memory, because it holds the configuration file with the password.
         {"name": "run", "empty_dir": {"medium": "Memory", "size_limit": "1Mi"}},
-        # On disk: the same Pod comes back with its node, and what is declared by then may be for newer servers.
+        # On disk, to keep the Pod's last settings across a reboot of its Kubernetes node. By then the ConfigMap may
+        # hold settings for a newer server version.
         {"name": KEPT_VOLUME, "empty_dir": {}},
     ]
     if not pod.persistent:

@@ -22,20 +22,21 @@ if TYPE_CHECKING:
     from pulumi_kubernetes.rbac.v1 import PolicyRuleArgsDict, RoleRefArgsDict, SubjectArgsDict
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What an agent's account may do: named objects of its own instance alone, and nothing else in the namespace.
+# The agent's permissions, which are limited to named objects of its own instance.
 #
-# Pure data, from which the program writes the Role; a test compares it with what the agent really asks for.
+# The rules are plain data, so that a test can compare them with the requests that the agent makes.
 
 Rule = Mapping[str, Sequence[str]]
 
 
 def rules(instance: str, *, shards: int, replicas: int, config_map: str, secret: str) -> tuple[Rule, ...]:
-    """The rules of the Role, with the keys of Kubernetes' PolicyRule, in an order that never changes.
+    """Return the agent's RBAC rules as Kubernetes PolicyRule maps, in a stable order.
 
-    `config_map` is the ConfigMap with the server's settings, `secret` the Secret that holds the password. Where it
-    says `watch`, a watch with a field selector for that very name is meant, which Kubernetes grants by name as well.
-    So it is with `create`: a name is known where an object is made by PUT or server-side apply (ADR 0004). Only Events,
-    which have no such name, are created otherwise; nothing is listed and nothing deleted.
+    `config_map` names the ConfigMap with the server settings, and `secret` the Secret with the password.
+
+    `resourceNames` also works for `watch`, because the agent watches with a field selector on the name, and for
+    `create`, because it creates objects by PUT or server-side apply (ADR 0004). Only Events are not restricted by name.
+    The agent cannot list or delete anything.
     """
     workloads = [workload_name(instance, shard) for shard in range(shards)]
     pods = [f"{workload}-{ordinal}" for workload in workloads for ordinal in range(replicas + 1)]
@@ -51,10 +52,10 @@ def rules(instance: str, *, shards: int, replicas: int, config_map: str, secret:
 
 
 def dataset_rules(instance: str, *, replicas: int, config_map: str, secret: str) -> tuple[Rule, ...]:
-    """The rules for the agents of a dataset: those of its Pods, and to lead clients to them (see `rules`).
+    """Return the RBAC rules for a replication group: `rules`, plus its EndpointSlices and the primary Lease.
 
-    The Lease by which they fail over is theirs also where they don't (any more): the Role changes before the Pods do,
-    and an agent that loses its Lease all at once stops the writes of a primary that nobody is to follow.
+    The Lease is included even if Lease failover is disabled. The Role is updated before the Pods are replaced, and an
+    agent that suddenly lost access to its Lease would fence a primary that no replica is going to replace.
     """
     slices = (primary_service_name(instance), replicas_service_name(instance))
     return (
@@ -70,34 +71,34 @@ def _rule(group: str, resource: str, verbs: str, *names: str) -> Rule:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The agents' account and what it may do.
+# Inputs of the Role and the RoleBinding.
 
 RBAC = "rbac.authorization.k8s.io"
 
 
 def policy_rules(rules: Iterable[Rule]) -> list[PolicyRuleArgsDict]:
-    """The rules of the Role, in the words of Pulumi's SDK."""
-    written: list[PolicyRuleArgsDict] = []
+    """Convert the rules to the input type of the Pulumi Kubernetes SDK."""
+    result: list[PolicyRuleArgsDict] = []
     for rule in rules:
-        one: PolicyRuleArgsDict = {
+        policy_rule: PolicyRuleArgsDict = {
             "api_groups": _texts(rule["apiGroups"]),
             "resources": _texts(rule["resources"]),
             "verbs": _texts(rule["verbs"]),
         }
         if names := rule.get("resourceNames"):
-            # An empty list would mean every object there is.
-            one["resource_names"] = _texts(names)
-        written.append(one)
-    return written
+            # An empty list would grant access to all objects.
+            policy_rule["resource_names"] = _texts(names)
+        result.append(policy_rule)
+    return result
 
 
 def role_ref(names: Names) -> RoleRefArgsDict:
-    """What the binding grants. Kubernetes lets nobody change it: it follows from the instance's name alone."""
+    """Return the `roleRef` of the RoleBinding. The field is immutable, so it depends only on the instance name."""
     return {"api_group": RBAC, "kind": "Role", "name": names.agent}
 
 
 def subjects(names: Names, namespace: pulumi.Input[str]) -> list[SubjectArgsDict]:
-    """Whom it is granted to: the instance's agents."""
+    """Return the subjects of the RoleBinding: the agent's ServiceAccount."""
     return [{"kind": "ServiceAccount", "name": names.agent, "namespace": namespace}]
 
 

@@ -60,37 +60,37 @@ if TYPE_CHECKING:
     from pulumi_kubernetes.policy.v1 import PodDisruptionBudgetSpecArgsDict
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The files of a set of Sentinels: what each starts with, and the scripts. All of its Pods share them.
+# The ConfigMap: configuration files and scripts, shared by all Pods of the set.
 
 CONFIG, USERS = "sentinel.conf", "sentinel-users.conf"
 START = "sentinel.sh"
-#: Starts it by that, and anew when its certificate is renewed.
+#: Wrapper around `START` that restarts the Sentinel when its certificate is renewed.
 START_WITH_TLS = "sentinel_tls.sh"
 SCRIPTS = (START, "sentinel_names.sh", "sentinel_probe.sh")
 
 
 def config_data(*, tls: bool = False) -> dict[str, str]:
-    """The ConfigMap's data: file name → text."""
-    here, scripts = Path(__file__).parents[1] / "scripts", {*SCRIPTS, start_script(tls=tls)}
-    texts = {name: (here / name).read_text() for name in sorted(scripts)}
+    """Return the data of the Sentinels' ConfigMap, as a map from file name to contents."""
+    script_dir, scripts = Path(__file__).parents[1] / "scripts", {*SCRIPTS, start_script(tls=tls)}
+    texts = {name: (script_dir / name).read_text() for name in sorted(scripts)}
     return {CONFIG: config_file(tls=tls), USERS: users_file(), **texts}
 
 
 def start_script(*, tls: bool) -> str:
-    """The script that a Sentinel's container runs."""
+    """Return the name of the script that the Sentinel container runs."""
     return START_WITH_TLS if tls else START
 
 
 def start_hash(data: Mapping[str, str]) -> str:
-    """Changes when a Sentinel has to be started anew to have the files in effect."""
+    """Return a hash of the files in `data` that take effect only when a Sentinel restarts."""
     names = (CONFIG, USERS, START, "sentinel_names.sh", START_WITH_TLS)
     read_at_start = "\0".join(data[name] for name in names if name in data)
     return sha256(read_at_start.encode()).hexdigest()[:16]
 
 
 def config_file(*, tls: bool = False) -> str:
-    """What every Sentinel starts with. Names instead of addresses: a Pod's address is another one tomorrow."""
-    # Who asks for a primary needs no certificate, whatever the servers want.
+    """Render the initial `sentinel.conf`. It uses host names, because Pod IPs change."""
+    # Sentinel clients need no certificate, even if the servers require one.
     ports = {**listening(SENTINEL_PORT), "tls-auth-clients": "no"} if tls else {"port": str(SENTINEL_PORT)}
     lines = (
         "# Written by Pulumi. Each Sentinel starts with this, and with what it knew before.",
@@ -103,7 +103,7 @@ def config_file(*, tls: bool = False) -> str:
         "sentinel resolve-hostnames yes",
         "sentinel announce-hostnames yes",
         f"sentinel announce-port {SENTINEL_PORT}",
-        # Nobody who signs in may have a program run here.
+        # Prevent authenticated clients from configuring a script for the Sentinel to run.
         "sentinel deny-scripts-reconfig yes",
         "",
     )
@@ -111,26 +111,29 @@ def config_file(*, tls: bool = False) -> str:
 
 
 def users_file() -> str:
-    """Who may sign in at a Sentinel, and what each may do. Hashes of the passwords are put in at the start."""
-    operating = tuple(f"+{command}" for command in SENTINEL_COMMANDS_NEEDED)
+    """Render the Sentinel's ACL users. The start script replaces the placeholders with password hashes."""
+    operator_rules = tuple(f"+{command}" for command in SENTINEL_COMMANDS_NEEDED)
     users = (
         ("default", "#CLIENTS", CLIENTS_AT_SENTINELS),
-        (OPERATOR, "#OPERATOR", operating),
+        (OPERATOR, "#OPERATOR", operator_rules),
         (SENTINEL_USER, "#OPERATOR", SENTINELS_AT_SENTINELS),
     )
-    return "".join(f"user {name} on sanitize-payload {word} {' '.join(rights)}\n" for name, word, rights in users)
+    return "".join(
+        f"user {name} on sanitize-payload {password_placeholder} {' '.join(acl_rules)}\n"
+        for name, password_placeholder, acl_rules in users
+    )
 
 
 def sentinel_id(pod: str, namespace: str) -> str:
-    """The id of the Sentinel in a Pod, always the same, as `sentinel.sh` has it: 40 hexadecimal digits."""
+    """Return the stable ID of the Sentinel in a Pod, as 40 hexadecimal digits. It must match `sentinel.sh`."""
     return sha1(f"{namespace}/{pod}".encode(), usedforsecurity=False).hexdigest()
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The workload of a set of Sentinels: Pods that meet the `restricted` Pod Security Standard on a read-only root.
+# The workload. Its Pods meet the `restricted` Pod Security Standard, with read-only root file systems.
 
 SECRETS_DIR = "/etc/valkey-sentinel"
-#: A Sentinel has nothing to hand over: it writes its file whenever something changes.
+#: Termination grace period in seconds. It is short because a Sentinel saves its state on every change.
 GRACE_S = 10
 _NAMES = "names"
 _NAMES_DIR = "/run/names"
@@ -138,8 +141,13 @@ _NAMES_DIR = "/run/names"
 
 @dataclass(frozen=True)
 class SentinelPods:
-    """What a set of Sentinels is made of. `config_hash` changes when they have to start anew. `revision` stands for the
-    whole template, for who looks at the Pods. `tls`: their certificates, where they speak it.
+    """The inputs of the Kubernetes objects of a set of Sentinels.
+
+    Attributes:
+        config_hash: Hash of the files that require a Sentinel restart.
+        tls: TLS settings, or None without TLS.
+        paused: Whether the StatefulSet is scaled to zero.
+        revision: Hash of the Pod template, recorded in an annotation to identify outdated Pods.
     """
 
     names: SentinelNames
@@ -154,7 +162,7 @@ class SentinelPods:
 
     @property
     def selector(self) -> dict[str, str]:
-        """The labels by which its Pods are selected; those of no instance's servers. Immutable once written."""
+        """The labels that select the Sentinel Pods, and no server Pods. They must never change."""
         return {NAME_LABEL: SENTINEL_NAME, INSTANCE_LABEL: self.names.name}
 
     @property
@@ -164,7 +172,7 @@ class SentinelPods:
         return {**self.selector, **more}
 
     def metadata(self, name: str, annotations: Mapping[str, str] | None = None) -> ObjectMetaArgsDict:
-        """The metadata of one object."""
+        """Return the metadata of the object `name`, with the owner annotation and any additional `annotations`."""
         return {
             "name": name,
             "namespace": self.namespace,
@@ -174,10 +182,10 @@ class SentinelPods:
 
 
 def workload_spec(pods: SentinelPods) -> StatefulSetSpecArgsDict:
-    """The StatefulSet. Whoever replaces Pods asks the others first whether they can do without."""
-    everything = pods.names.everything
+    """Return the StatefulSet spec. It uses `OnDelete`, so that `pulumi up` can check the quorum before each Pod."""
+    set_name = pods.names.everything
     spec: StatefulSetSpecArgsDict = {
-        "service_name": everything,
+        "service_name": set_name,
         "replicas": 0 if pods.paused else pods.settings.replicas,
         "selector": {"match_labels": pods.selector},
         "pod_management_policy": "Parallel",
@@ -192,11 +200,11 @@ def workload_spec(pods: SentinelPods) -> StatefulSetSpecArgsDict:
 
 
 def pod_template(pods: SentinelPods) -> PodTemplateSpecArgsDict:
-    """The template. Equal arguments give equal templates: a difference marks Pods outdated."""
+    """Return the Pod template. It must be deterministic, because any change marks the Pods as outdated."""
     version = version_label(pods.image)
     spec: PodSpecArgsDict = {
         **whole_pod([_container(pods)], pods.settings, grace_s=GRACE_S),
-        "init_containers": [_names(pods)],
+        "init_containers": [_hosts_sidecar(pods)],
         "affinity": kept_apart(pods.selector),
         "topology_spread_constraints": spread(pods.selector),
         "volumes": _volumes(pods),
@@ -215,7 +223,7 @@ def pod_template(pods: SentinelPods) -> PodTemplateSpecArgsDict:
 
 
 def headless_spec(pods: SentinelPods) -> ServiceSpecArgsDict:
-    """A DNS name for each Sentinel, ready or not, and one for all of them, where clients ask for the primary."""
+    """Return the headless Service, which gives a DNS name to each Sentinel, ready or not, and one to the set."""
     return {
         "type": "ClusterIP",
         "cluster_ip": "None",
@@ -226,7 +234,7 @@ def headless_spec(pods: SentinelPods) -> ServiceSpecArgsDict:
 
 
 def budget_spec(pods: SentinelPods) -> PodDisruptionBudgetSpecArgsDict:
-    """One Sentinel at a time, so that a majority is there. One that isn't ready may always be evicted."""
+    """Return a PodDisruptionBudget that keeps a majority: one eviction at a time, plus any unready Pods."""
     return {
         "max_unavailable": 1,
         "unhealthy_pod_eviction_policy": "AlwaysAllow",
@@ -235,7 +243,7 @@ def budget_spec(pods: SentinelPods) -> PodDisruptionBudgetSpecArgsDict:
 
 
 def policy_spec(pods: SentinelPods) -> NetworkPolicySpecArgsDict:
-    """Clients, the other Sentinels and the agents from anywhere, and to nothing else."""
+    """Return a NetworkPolicy that opens only the Sentinel port, to any source."""
     return {
         "pod_selector": {"match_labels": pods.selector},
         "policy_types": ["Ingress"],
@@ -261,15 +269,15 @@ def _container(pods: SentinelPods) -> ContainerArgsDict:
             {"name": "config", "mount_path": CONFIG_DIR, "read_only": True},
             {"name": "secret", "mount_path": SECRETS_DIR, "read_only": True},
             {"name": DATA_VOLUME, "mount_path": DATA_DIR},
-            # The kubelet then leaves this file to us.
+            # The kubelet does not manage /etc/hosts if a volume is mounted there.
             {"name": _NAMES, "mount_path": "/etc/hosts", "sub_path": "hosts", "read_only": True},
             *([MOUNT] if pods.tls else []),
         ],
     }
 
 
-def _names(pods: SentinelPods) -> ContainerArgsDict:
-    """A native sidecar that keeps the Sentinel's `/etc/hosts` (ADR 0016), and makes it before the Sentinel starts."""
+def _hosts_sidecar(pods: SentinelPods) -> ContainerArgsDict:
+    """Return the native sidecar that creates `/etc/hosts` before the Sentinel starts, and updates it (ADR 0016)."""
     script = f"{CONFIG_DIR}/sentinel_names.sh"
     return {
         "name": _NAMES,
@@ -279,7 +287,7 @@ def _names(pods: SentinelPods) -> ContainerArgsDict:
         "command": ["sh", script],
         "env": [*_environment(pods), {"name": "RES_OPTIONS", "value": "timeout:1 attempts:2"}],
         "lifecycle": {"post_start": {"exec_": {"command": ["sh", script, "begin"]}}},
-        # It needs less; but what a quota or a LimitRange takes of the Sentinel, it takes of this one, too.
+        # It needs less, but the Sentinel's values are known to satisfy any ResourceQuota or LimitRange.
         "resources": required(pods.settings.resources),
         "security_context": locked_down(),
         "termination_message_policy": "FallbackToLogsOnError",
@@ -307,7 +315,7 @@ def _volumes(pods: SentinelPods) -> list[VolumeArgsDict]:
     if pods.tls is not None:
         volumes.append(volume(pods.tls))
     if pods.settings.persistence is None:
-        # It waits for its file to be written, too: a node's disk that is slow for two seconds would stop it for thirty.
+        # In memory, because Sentinel writes its file synchronously: a 2 s disk stall would cause 30 s of TILT mode.
         volumes.append({"name": DATA_VOLUME, "empty_dir": {"medium": "Memory", "size_limit": "16Mi"}})
     return volumes
 
@@ -316,14 +324,14 @@ def _environment(pods: SentinelPods) -> list[EnvVarArgsDict]:
     return [
         from_field("POD_NAME", "metadata.name"),
         from_field("POD_NAMESPACE", "metadata.namespace"),
-        # What the others and clients call it.
+        # The host name that peers and clients use.
         {"name": "POD_HOST", "value": f"$(POD_NAME).{pods.names.everything}.$(POD_NAMESPACE).svc"},
         *({"name": name, "value": value} for name, value in (ENVIRONMENT if pods.tls else {}).items()),
     ]
 
 
 def _probe(*, period_s: int, failures: int) -> ProbeArgsDict:
-    """Whether it answers, by a command in its container: a port that takes connections may belong to a frozen one."""
+    """Return an exec probe. A TCP probe is not enough, because the port of a frozen process accepts connections."""
     return {
         "exec_": {"command": ["sh", f"{CONFIG_DIR}/sentinel_probe.sh"]},
         "period_seconds": period_s,

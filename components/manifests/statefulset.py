@@ -21,16 +21,17 @@ if TYPE_CHECKING:
     from pulumi_kubernetes.policy.v1 import PodDisruptionBudgetSpecArgsDict
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The volume claims of an instance: declared here, one for each Pod, and found by its StatefulSet under their names.
+# PVCs. Pulumi creates one for each Pod, under the name that the StatefulSet controller expects.
 
-#: Fixed once a claim exists: Pulumi would replace the claim, and the data with it.
+#: Immutable PVC fields. On a change, Pulumi would replace the PVC and lose its data.
 IGNORED_CLAIM_CHANGES = ["spec.accessModes", "spec.selector", "spec.storageClassName", "spec.volumeName"]
 
 
 def own_annotations(persistence: Persistence) -> dict[str, str]:
-    """What a claim says beside what every object does.
+    """Return the additional annotations of a PVC.
 
-    What becomes of it with its instance Pulumi alone knows else: a policy pack, and a preview's own words, go by this.
+    The reclaim policy would otherwise exist only as a Pulumi resource option. The policy pack and the preview messages
+    read it from this annotation.
     """
     return {**NO_WAIT, RECLAIM_ANNOTATION: persistence.reclaim_policy}
 
@@ -38,17 +39,17 @@ def own_annotations(persistence: Persistence) -> dict[str, str]:
 def claim(
     name: str, metadata: ObjectMetaArgsDict, persistence: Persistence, opts: ResourceOptions
 ) -> kubernetes.core.v1.PersistentVolumeClaim:
-    """A claim. One that is to be retained leaves Pulumi's state on destroy, and stays in Kubernetes."""
-    # None, not False: what the program says of the whole component then holds for its claims, too.
+    """Create a PVC. With the `Retain` policy, a destroy removes it from Pulumi's state but not from Kubernetes."""
+    # None instead of False, so that the PVC inherits `retain_on_delete` from the component.
     retained = True if persistence.reclaim_policy == "Retain" else None
-    kept = ResourceOptions(ignore_changes=IGNORED_CLAIM_CHANGES, retain_on_delete=retained)
+    claim_opts = ResourceOptions(ignore_changes=IGNORED_CLAIM_CHANGES, retain_on_delete=retained)
     return kubernetes.core.v1.PersistentVolumeClaim(
-        name, metadata=metadata, spec=claim_spec(persistence), opts=ResourceOptions.merge(opts, kept)
+        name, metadata=metadata, spec=claim_spec(persistence), opts=ResourceOptions.merge(opts, claim_opts)
     )
 
 
 def claim_spec(persistence: Persistence) -> PersistentVolumeClaimSpecArgsDict:
-    """A claim of the declared size. Only its size may change later, and only upwards."""
+    """Return the PVC spec. Only the size can change later, and it can only grow."""
     spec: PersistentVolumeClaimSpecArgsDict = {
         "access_modes": ["ReadWriteOnce"],
         "resources": {"requests": {"storage": persistence.size}},
@@ -59,7 +60,7 @@ def claim_spec(persistence: Persistence) -> PersistentVolumeClaimSpecArgsDict:
 
 
 def storage_of(persistence: Persistence | None) -> dict[str, Any] | None:
-    """What may not change freely from one `up` to the next, for `Preflight` to compare."""
+    """Return the `storage` input of `Preflight`, which rejects unsupported changes to it. None without persistence."""
     if persistence is None:
         return None
     size = persistence.size
@@ -67,28 +68,28 @@ def storage_of(persistence: Persistence | None) -> dict[str, Any] | None:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The StatefulSet of a shard.
+# StatefulSet.
 
-#: Pulumi would replace the StatefulSet, and all its Pods at once, for a change of these. Grown volumes change their
-#: template, while only the claims themselves grow; the limit of revisions somebody may have changed by kubectl.
+#: A change to these fields would make Pulumi replace the StatefulSet and all its Pods at once. The claim template
+#: changes when volumes grow, although only the PVCs need to. The history limit may have been edited with kubectl.
 IGNORED_CHANGES = ["spec.volumeClaimTemplates", "spec.revisionHistoryLimit"]
 
 
 def statefulset_spec(
     pod: ServerPod, *, replicas: int, persistence: Persistence | None, paused: bool = False
 ) -> StatefulSetSpecArgsDict:
-    """A shard's workload: its primary and `replicas` more; `paused`: none of them for now.
+    """Return the StatefulSet spec of a shard: a primary and `replicas` replicas, or no Pods if `paused`.
 
-    Every field that Kubernetes lets nobody change, and for which Pulumi would replace the StatefulSet and all its Pods
-    at once, is a constant here or the instance's name.
+    A change to an immutable field would make Pulumi replace the StatefulSet and all its Pods at once. Each such field
+    is therefore constant for a given instance and shard, or is listed in `IGNORED_CHANGES`.
     """
     spec: StatefulSetSpecArgsDict = {
         "service_name": pod.names.headless,
         "replicas": 0 if paused else 1 + replicas,
         "selector": {"match_labels": selector(pod.names.instance, pod.shard)},
-        # Members find each other by themselves: none waits for another to be ready.
+        # No member needs to wait for another one to be ready.
         "pod_management_policy": "Parallel",
-        # Which Pod is replaced when is for those to decide who know which one is the primary.
+        # `pulumi up` replaces the Pods itself, because the order depends on which one is the primary.
         "update_strategy": {"type": "OnDelete"},
         "revision_history_limit": 10,
         "template": pod_template(pod),
@@ -99,14 +100,15 @@ def statefulset_spec(
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The disruption budget.
+# PodDisruptionBudget.
 
 
 def budget_spec(instance: str) -> PodDisruptionBudgetSpecArgsDict:
-    """One member of the instance at a time: a second one could be the shard's last copy, or the majority's last vote.
+    """Return a PodDisruptionBudget that allows one eviction at a time in the whole instance.
 
-    A Pod that isn't ready may always be evicted: a node can be drained though a member on it is broken. A replica that
-    has just lost its primary is ready still (ADR 0020).
+    A second eviction could remove a shard's last copy, or the majority of primaries. An unready Pod can always be
+    evicted, so that a broken member does not block a drain. A replica that has just lost its primary is still ready,
+    and therefore protected (ADR 0020).
     """
     return {
         "max_unavailable": 1,

@@ -20,29 +20,32 @@ if TYPE_CHECKING:
 
     Reference = dict[str, pulumi.Input[str] | None]
 
-#: Where the certificates are mounted, in every container that has them.
+#: Mount path of the certificates, which is the same in every container.
 TLS_DIR = "/etc/valkey-tls"
-#: What tells scripts and agents that the servers speak TLS, and where the certificates are.
+#: The variable that enables TLS in the scripts and the agent, and gives them the path of the certificates.
 ENVIRONMENT = {"VALKEY_TLS": TLS_DIR}
 MOUNT: VolumeMountArgsDict = {"name": TLS_VOLUME, "mount_path": TLS_DIR, "read_only": True}
 
 
 @dataclass(frozen=True)
 class Certified:
-    """Whom certificates have to speak for, without namespace: `members` are who is asked by `up`, by agents and by
-    clients of a cluster; `services` those that other clients may ask.
+    """The DNS names that a certificate is checked against, without the namespace suffix.
+
+    Attributes:
+        members: Pod names, which it must cover, because `pulumi up`, the agents and cluster clients connect to them.
+        services: Service names, which it should cover, because other clients may connect to them.
     """
 
     members: Sequence[str] = ()
     services: Sequence[str] = ()
 
     def beside(self, others: Certified) -> Certified:
-        """All of both."""
+        """Return the names of this object followed by those of `others`."""
         return Certified([*self.members, *others.members], [*self.services, *others.services])
 
 
 class Tls(Model):
-    """TLS on every connection: those of clients, of replicas, among the nodes of a cluster, and to Sentinels."""
+    """TLS settings. They apply to all connections: clients, replication, the cluster bus and Sentinels."""
 
     secret_name: ObjectName = Field(
         description=f"Name of a Secret in the instance's namespace with `{CERTIFICATE}`, `{KEY}` and `{AUTHORITY}`, "
@@ -52,7 +55,7 @@ class Tls(Model):
 
 
 def volume(tls: Tls) -> VolumeArgsDict:
-    """The volume with the certificates, for `MOUNT`."""
+    """Return the Secret volume with the certificates, for `MOUNT`."""
     return {
         "name": TLS_VOLUME,
         "secret": {
@@ -64,7 +67,7 @@ def volume(tls: Tls) -> VolumeArgsDict:
 
 
 def listening(port: int) -> dict[str, str]:
-    """The settings of a server or a Sentinel that listens for TLS alone, and speaks it to all others."""
+    """Return the directives that make a server or Sentinel accept only TLS on `port`, and use TLS for replication."""
     return {
         "port": "0",
         "tls-port": str(port),
@@ -76,7 +79,7 @@ def listening(port: int) -> dict[str, str]:
 
 
 def of_a_server(port: int, *, cluster: bool) -> dict[str, str]:
-    """The same of a server, with a socket for probes and the agent: they mustn't depend on certificates."""
+    """Return the TLS directives of a server, with a Unix socket so that probes and the agent need no certificate."""
     return {
         **listening(port),
         **({"tls-cluster": "yes"} if cluster else {}),
@@ -86,12 +89,12 @@ def of_a_server(port: int, *, cluster: bool) -> dict[str, str]:
 
 
 def known(credentials: Reference, tls: Tls | None) -> Reference:
-    """Where to find how to sign in, with where to find how to make sure of the server."""
+    """Return `credentials` with the name of the TLS Secret added under "tls", if TLS is enabled."""
     return {**credentials, "tls": tls.secret_name} if tls else credentials
 
 
 def to_check(tls: Tls | None, certified: Certified) -> dict[str, Any] | None:
-    """What the lifecycle looks at before any Pod is made; None without TLS."""
+    """Return the `tls` input of `Preflight`, which checks the certificate before Pods start. None without TLS."""
     if tls is None:
         return None
     return {
