@@ -1,8 +1,8 @@
-"""The stack config, read and checked: the only reader of Pulumi's configuration.
+"""Parsing and validation of the stack config for the Pulumi program in `__main__.py`.
 
-`valkey:kubernetes` says where, `valkey:instances` what, `valkey:defaults` what the instances have in common. Everything
-that is wrong is told at once, at preview, each with its path, its value (never a secret's), the reason and the nearest
-valid key; the program then ends without a traceback.
+`valkey:kubernetes` selects the cluster and namespace, `valkey:instances` declares the instances, and `valkey:defaults`
+holds their shared values. All errors are reported together during the preview, without a traceback. Each shows the
+path, the value unless it may be secret, the reason, and the closest valid key.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def _instance_name(value: str) -> str:
 
 
 class Kubernetes(Model):
-    """Where the instances live, and how to get there."""
+    """The `valkey:kubernetes` key: the namespace of the instances, and the connection to the Kubernetes cluster."""
 
     context: Annotated[str, AfterValidator(_name)] | None = Field(
         default=None,
@@ -80,7 +80,8 @@ class Kubernetes(Model):
 
 
 def _apart(instances: dict[str, AnyInstance]) -> dict[str, AnyInstance]:
-    alike = (
+    """Check object names and Sentinel references across instances, and return them with the references resolved."""
+    name_collisions = (
         Problem((other,), other, f"its name and that of {one} are too much alike: both have or can grow to have {name}")
         for one, other, name in collisions({name: instance.architecture for name, instance in instances.items()})
     )
@@ -89,17 +90,17 @@ def _apart(instances: dict[str, AnyInstance]) -> dict[str, AnyInstance]:
         for name, instance in instances.items()
         for problem in secret_problem(name, instance)
     )
-    refuse([*alike, *secrets, *sentinel_problems(instances)])
+    refuse([*name_collisions, *secrets, *sentinel_problems(instances)])
     return referred(instances)
 
 
 def _shared(defaults: dict[str, Any]) -> dict[str, Any]:
-    refuse(Problem((key,), defaults[key], why) for key, why in OF_ONE_INSTANCE.items() if key in defaults)
+    refuse(Problem((key,), defaults[key], reason) for key, reason in OF_ONE_INSTANCE.items() if key in defaults)
     return defaults
 
 
 class StackConfig(Model):
-    """All of the stack config that is ours."""
+    """All keys in the `valkey` namespace of the stack config."""
 
     kubernetes: Kubernetes = Field(default=Kubernetes(), description="Kubernetes cluster and namespace to deploy to.")
     defaults: Annotated[dict[str, Any], AfterValidator(_shared)] = Field(
@@ -116,7 +117,14 @@ class StackConfig(Model):
 
 @dataclass(frozen=True)
 class Settings:
-    """What the program is to build: where, the arguments of each instance by its name, and which are protected."""
+    """The validated stack config.
+
+    Attributes:
+        connection: Connection to the Kubernetes cluster.
+        namespace: Namespace of all instances.
+        instances: Map from instance name to component arguments.
+        protected: Names of the instances with `protect: true`.
+    """
 
     connection: Connection
     namespace: str
@@ -125,13 +133,13 @@ class Settings:
 
     @property
     def watched_from_elsewhere(self) -> dict[str, str]:
-        """The instances whose Sentinels none of them has, with the name that those belong to."""
+        """Map from each instance that references Sentinels outside this stack to the owner of those Sentinels."""
         found = {name: watched_by(instance) for name, instance in self.instances.items()}
         return {name: owner for name, owner in found.items() if owner and owner not in self.instances}
 
 
 def load() -> Settings:
-    """Read the stack config. When it is wrong, tells so and ends the program, without a traceback."""
+    """Read and validate the stack config. If it is invalid, log all errors and exit without a traceback."""
     problems, settings = parse(*read_stack_config())
     if settings is None:
         count = "an error" if len(problems) == 1 else f"{len(problems)} errors"
@@ -142,12 +150,14 @@ def load() -> Settings:
 
 
 def parse(values: Mapping[str, str], secret: frozenset[str] = frozenset()) -> tuple[list[str], Settings | None]:
-    """Read `key → JSON` as Pulumi hands it over: the problems, one line each, or the settings when there are none.
+    """Validate a stack config. Return `(error lines, None)` if it is invalid, and otherwise `([], settings)`.
 
-    `secret`: the keys that hold something secret; none of their values is shown.
+    Args:
+        values: Map from `namespace:key` to its JSON text, as Pulumi provides it.
+        secret: The keys that contain secrets. Their values never appear in an error.
     """
     raw: dict[str, Any] = {}
-    problems = [line for key in sorted(values) if (line := _foreign(key))]
+    problems = [line for key in sorted(values) if (line := _key_problem(key))]
     for field in StackConfig.model_fields:
         if text := values.get(f"{PROJECT}:{field}"):
             try:
@@ -160,12 +170,12 @@ def parse(values: Mapping[str, str], secret: frozenset[str] = frozenset()) -> tu
     try:
         config = StackConfig.model_validate(_merged(raw), by_alias=True, by_name=False)
     except ValidationError as error:
-        return in_order(problems + _told(error, hidden, raw)), None
+        return in_order(problems + _format_errors(error, hidden, raw)), None
     return (problems, None) if problems else ([], _settings(config))
 
 
 def _merged(raw: Mapping[str, Any]) -> dict[str, Any]:
-    """The stack config with its defaults under every instance. What isn't even a mapping is left for its validator."""
+    """Return the config with the defaults merged into each instance. Non-map values are left for validation."""
     defaults, instances = raw.get("defaults"), raw.get("instances")
     if not isinstance(defaults, dict) or not isinstance(instances, dict):
         return dict(raw)
@@ -174,31 +184,31 @@ def _merged(raw: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _settings(config: StackConfig) -> Settings:
-    where = config.kubernetes
-    kubeconfig = where.kubeconfig
+    kubernetes = config.kubernetes
+    kubeconfig = kubernetes.kubeconfig
     if kubeconfig and not is_contents(kubeconfig):
         kubeconfig = str(Path(kubeconfig).expanduser())
-    connection = Connection(context=where.context, kubeconfig=kubeconfig, transport=where.transport)
+    connection = Connection(context=kubernetes.context, kubeconfig=kubeconfig, transport=kubernetes.transport)
     return Settings(
         connection=connection,
-        namespace=where.namespace,
+        namespace=kubernetes.namespace,
         instances={
-            name: placed(instance, namespace=where.namespace, connection=connection)
+            name: placed(instance, namespace=kubernetes.namespace, connection=connection)
             for name, instance in config.instances.items()
         },
         protected=frozenset(name for name, instance in config.instances.items() if instance.protect),
     )
 
 
-def _told(error: ValidationError, hidden: set[str], raw: Mapping[str, Any]) -> list[str]:
+def _format_errors(error: ValidationError, hidden: set[str], raw: Mapping[str, Any]) -> list[str]:
     def written_at(path: KeyPath) -> KeyPath:
-        """Where a value of an instance stands: with the instance, or among the defaults."""
+        """Return the path at which the user wrote a value: under the instance, or under `defaults`."""
         if path[:1] != ("instances",) or len(path) < 3:
             return path
         rest, own = path[2:], (raw.get("instances") or {}).get(path[1])
         return ("defaults", *rest) if is_default(rest, raw.get("defaults"), own) else path
 
-    # A value that came from secret defaults is shown nowhere, whichever instance it went into.
+    # Secret defaults are merged into the instances, so the instances' values must be hidden too.
     hide = hidden | {"instances"} if "defaults" in hidden else hidden
     example = f"pulumi config set --path {PROJECT}:instances.sessions.shards 3"
     no_instances = f"no instance is declared; try `{example}`, or `pulumi destroy` to delete all"
@@ -206,12 +216,12 @@ def _told(error: ValidationError, hidden: set[str], raw: Mapping[str, Any]) -> l
     return [f"{PROJECT}:{line}" for line in lines]
 
 
-def _foreign(key: str) -> str:
-    """What is wrong with the presence of a key; "" when it is ours, or nobody's concern here."""
+def _key_problem(key: str) -> str:
+    """Return an error line for an unknown `valkey:` key or any `kubernetes:` key, and "" for other keys."""
     namespace, _, name = key.partition(":")
     if namespace == PROJECT and name not in StackConfig.model_fields:
         return f"{key}: {unknown_key(name, StackConfig.model_fields)}"
     if namespace == "kubernetes":
-        place = f"write {PROJECT}:kubernetes.{name}" if name in Kubernetes.model_fields else "remove it"
-        return f"{render_path('', (key,)) if not name else key}: has no effect here; {place}"
+        fix = f"write {PROJECT}:kubernetes.{name}" if name in Kubernetes.model_fields else "remove it"
+        return f"{render_path('', (key,)) if not name else key}: has no effect here; {fix}"
     return ""

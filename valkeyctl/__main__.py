@@ -1,4 +1,4 @@
-"""`python -m valkeyctl`."""
+"""Entry point of `python -m valkeyctl`."""
 
 import errno
 import os
@@ -8,17 +8,17 @@ from valkeyctl.cli.main import app
 
 
 def main() -> None:
-    """Runs the command line. Where its output can't be written, it says so and exits with 2: nothing was told."""
+    """Run the CLI. Exit with status 2 on an OSError, such as when the output cannot be written."""
     try:
         try:
             app(prog_name="valkeyctl")
         finally:
-            # Unlike `sys.stdout.flush()`, it doesn't mind that there is no output (`>&-`).
+            # Unlike `sys.stdout.flush()`, this also works if standard output is closed (`>&-`).
             print(end="", flush=True)  # noqa: T201 - writes nothing
     except OSError as error:
-        # Python would try to write the rest once more at its end, and complain.
+        # Otherwise Python flushes the remaining output again at exit, and prints another error.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        # A reader that has seen enough (`| head`) needn't be told.
+        # A closed pipe, as with `| head`, needs no message.
         if error.errno != errno.EPIPE:
             sys.stderr.write(f"error: the output can't be written: {error.strerror}\n")
         raise SystemExit(2) from None

@@ -19,22 +19,23 @@ from valkeyctl.providers.pulumi_compat import (
 from valkeyctl.providers.replace_guard import KnownConnections, Urns
 
 # ----------------------------------------------------------------------------------------------------------------------
-# How a program tells the lifecycle where Kubernetes is.
+# The connection to Kubernetes.
 
-#: Inputs of every resource here that are secret in Pulumi's state. A kubeconfig holds keys and tokens.
+#: Properties of every dynamic resource that are secret in Pulumi's state. A kubeconfig contains keys and tokens.
 SECRET_OUTPUTS = ["kubeconfig"]
 
 
 @dataclass(frozen=True)
 class Connection:
-    """How to reach the API server, and through it the Pods.
+    """Connection to the Kubernetes API server and the Pods.
 
-    context      context of the kubeconfig; pinned, so that switching contexts by hand never redirects an `up`.
-                 None means the kubeconfig's current context.
-    kubeconfig   contents of a kubeconfig, or the path of one; None means the ambient one ($KUBECONFIG, ~/.kube/config,
-                 else the service account of the Pod that Pulumi runs in). Kept as a secret in any case.
-    transport    "portForward" reaches Pods through the API server; "direct" dials their addresses, which works only
-                 from inside the cluster's network.
+    Attributes:
+        context: Kubeconfig context. Set it so that switching contexts cannot redirect `pulumi up` to another cluster.
+            None selects the current context.
+        kubeconfig: Contents or path of a kubeconfig, always stored as a secret. None selects $KUBECONFIG, then
+            ~/.kube/config, then the ServiceAccount of the Pod in which Pulumi runs.
+        transport: "portForward" connects to Pods through the API server. "direct" connects to the Pod IPs, which works
+            only from inside the cluster network.
     """
 
     context: pulumi.Input[str] | None = None
@@ -42,13 +43,13 @@ class Connection:
     transport: str = "portForward"
 
     def props(self) -> dict[str, Any]:
-        """The inputs of a dynamic resource that say how to connect; the kubeconfig is marked as a secret."""
+        """Return the connection as inputs of a dynamic resource, with the kubeconfig marked as a secret."""
         secret = None if self.kubeconfig is None else pulumi.Output.secret(self.kubeconfig)
         return {"context": self.context, "kubeconfig": secret, "transport": self.transport}
 
 
 def options(opts: pulumi.ResourceOptions | None) -> pulumi.ResourceOptions:
-    """The caller's options with the secret outputs added; nothing of the caller's is overridden."""
+    """Return `opts` with `SECRET_OUTPUTS` added to its secret outputs, and all other options unchanged."""
     own = pulumi.ResourceOptions(additional_secret_outputs=SECRET_OUTPUTS)
     return pulumi.ResourceOptions.merge(own, opts) if opts is not None else own
 

@@ -16,7 +16,7 @@ from valkeyctl.providers.pulumi_compat import engine, requested_urn
 if TYPE_CHECKING:
     from valkeyctl.operations.drift import Observation
 
-#: What a change of is an update that has something to do.
+#: Inputs whose change requires an update.
 DECLARED_KEYS = (
     "owner",
     "namespace",
@@ -41,16 +41,16 @@ DECLARED_KEYS = (
     "kubeconfig",
     "transport",
 )
-#: Of these, those whose change moves the role or replaces Pods: a preview looks at the servers to tell which.
+#: Inputs whose change causes a switchover or replaces Pods. A preview queries the servers to list those steps.
 ROLLING_KEYS = ("architecture", "replicas", "workload_revision", "primary_ordinal", "handover")
-#: Outputs that an update keeps where it has nothing to say of them.
-_KEPT = ("server_version", "primary")
-#: Output that says that the instance was Ready once: the status, which says it too, may be deleted.
+#: Outputs that keep their previous value if an update does not report one.
+_RETAINED_OUTPUTS = ("server_version", "primary")
+#: Output that records that the instance has been Ready. The status ConfigMap does too, but it can be deleted.
 _FORMED = "formed"
 
 
 class PrimaryAssignmentProvider(Provider):
-    """Pickled by reference into Pulumi's state: the path of this class may never change."""
+    """The provider of PrimaryAssignment. Pulumi pickles it by reference, so its import path must not change."""
 
     one_per_instance = True
 
@@ -62,47 +62,48 @@ class PrimaryAssignmentProvider(Provider):
         return news
 
     def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
-        """Compares what is declared, then looks at the servers themselves, which may be in another state all the same.
+        """Report a change if an input changed or the servers have drifted, and log the planned steps.
 
-        Another architecture of the same kind is no replacement: `replica` and `failover` become each other in place.
+        A change between `replica` and `failover` is an update, not a replacement.
         """
         replaces = changed(olds, news, ("namespace", "instance"))
         if replaces or is_unknown([news.get(key) for key in DECLARED_KEYS]):
             return dynamic.DiffResult(changes=True, replaces=replaces)
-        declared = changed(olds, news, DECLARED_KEYS)
+        changed_keys = changed(olds, news, DECLARED_KEYS)
         for line in (*foretell_settings(olds, news), *foretell_sentinels(olds, news)):
             engine().to_do(line)
-        consent = bool(news.get("allow_data_loss"))
-        if declared and not changed(olds, news, ROLLING_KEYS) and not consent:
+        allow_data_loss = bool(news.get("allow_data_loss"))
+        if changed_keys and not changed(olds, news, ROLLING_KEYS) and not allow_data_loss:
             return dynamic.DiffResult(changes=True, replaces=replaces)
-        seen = _look(olds, news, {} if declared else olds)
-        if seen.problem:
-            engine().progress(seen.problem)  # Preflight says it for good, where it matters
-        if loss := seen.loss(consent=consent):
+        observed = _observe(olds, news, {} if changed_keys else olds)
+        if observed.problem:
+            engine().progress(observed.problem)  # Only as progress: Preflight reports it where it matters.
+        if loss := observed.loss(consent=allow_data_loss):
             engine().to_do(loss, warn=True)
-        # Of what is about to change, what the servers lack now tells nothing.
-        for line in (*(() if declared else seen.steps), *seen.rolling):
+        # The observed repair steps are irrelevant if the spec is about to change.
+        for line in (*(() if changed_keys else observed.steps), *observed.rolling):
             engine().to_do(line)
-        if not seen.told_to_agents and not seen.problem and not declared:
+        if not observed.told_to_agents and not observed.problem and not changed_keys:
             engine().to_do("tell the Pods' agents what is declared")
-        return dynamic.DiffResult(changes=bool(declared) or not seen.needs_nothing(olds), replaces=replaces)
+        return dynamic.DiffResult(changes=bool(changed_keys) or not observed.needs_nothing(olds), replaces=replaces)
 
     def create_it(self, props: Props) -> dynamic.CreateResult:
-        """Forms the dataset; one that is right already is adopted as it is, a half made one completed."""
-        return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", _brought_about({}, props))
+        """Reconcile the replication group. Idempotent: it adopts an existing group, and completes a partial one."""
+        return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", _reconcile({}, props))
 
     def read_it(self, id_: str, props: Props) -> dynamic.ReadResult:
-        """What the servers say of themselves; phase Unreachable where nobody can be asked, under the same id."""
-        return dynamic.ReadResult(id_, {**props, **_look(props, props, props).outputs})
+        """Return the observed state. If no server responds, keep the resource with the phase Unreachable."""
+        return dynamic.ReadResult(id_, {**props, **_observe(props, props, props).outputs})
 
     def update_it(self, olds: Props, news: Props) -> Props:
-        """As create, with what was last known where nothing new is told."""
-        return {**{key: olds[key] for key in _KEPT if key in olds}, **_brought_about(olds, news)}
+        """Reconcile the replication group, keeping the last known primary and version if none is reported."""
+        return {**{key: olds[key] for key in _RETAINED_OUTPUTS if key in olds}, **_reconcile(olds, news)}
 
     def delete_it(self, props: Props) -> None:
-        """Says that the whole instance goes, if it is this stack's still, and has Sentinels that stay forget it.
+        """Mark the instance as being deleted, and remove it from any Sentinels that outlive it.
 
-        Needs the API server, and not the servers: Sentinels that can't be reached are named in a warning.
+        Requires only the API server; unreachable Sentinels cause a warning. Raises ChangeRefused if another stack now
+        owns the instance.
         """
         from valkeyctl.operations.replication.teardown import take_leave  # noqa: PLC0415
 
@@ -113,8 +114,8 @@ def _was_ready(outputs: Props) -> bool:
     return bool(outputs.get(_FORMED))
 
 
-def _look(olds: Props, news: Props, known: Props) -> Observation:
-    """`known`: the outputs that the instance is to be as good as, where it is declared as before; see `settled`."""
+def _observe(olds: Props, news: Props, known: Props) -> Observation:
+    """Observe the instance. If the outputs in `known` are Ready but the instance is not, retry once; see `settled`."""
     from valkeyctl.operations.drift import settled  # noqa: PLC0415
     from valkeyctl.operations.replication.drift import look  # noqa: PLC0415
     from valkeyctl.operations.replication.paused import look_paused  # noqa: PLC0415
@@ -127,19 +128,20 @@ def _look(olds: Props, news: Props, known: Props) -> Observation:
     return settled(lambda s: look(declaration, formed=formed, revision=revision, timeout_s=s), known)
 
 
-def _brought_about(olds: Props, news: Props) -> Props:
+def _reconcile(olds: Props, news: Props) -> Props:
     from valkeyctl.operations.replication.paused import run_paused  # noqa: PLC0415
     from valkeyctl.operations.replication.props import declaration_of  # noqa: PLC0415
     from valkeyctl.operations.replication.update import run  # noqa: PLC0415
 
     declaration = declaration_of(news, olds)
-    bring_about = run_paused if declaration.paused else run
-    return {**news, **bring_about(declaration, engine(), engine().progress, formed=_was_ready(olds))}
+    reconcile = run_paused if declaration.paused else run
+    return {**news, **reconcile(declaration, engine(), engine().progress, formed=_was_ready(olds))}
 
 
 class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignment"):
-    """One permanent resource an instance of the architectures `replica` and `failover`; depends on its StatefulSet, and
-    with Sentinels of its own on their `SentinelMonitor`.
+    """The roles and Sentinel monitoring of a replication group. Each `replica` or `failover` instance has one.
+
+    It depends on the instance's StatefulSet, and on the `SentinelMonitor` of the instance's own Sentinels.
     """
 
     phase: pulumi.Output[str]
@@ -175,23 +177,31 @@ class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignme
         paused: pulumi.Input[bool] = False,
         opts: pulumi.ResourceOptions | None = None,
     ) -> None:
-        """`architecture`: "replica" or "failover". `timeout_s`: deadline of one `up` for this instance; Pulumi's custom
-        timeouts do not reach a dynamic provider. `allow_data_loss`: a person's consent to go on with less data than
-        there may be elsewhere. `persistent`: the Pods have volumes. `heal`, `settings`, `workload_revision`, `version`
-        and `paused` as for `SlotAssignment`.
+        """Declare the desired state of the replication group. See `SlotAssignment` for the shared arguments.
 
-        `primary_ordinal`: the member that is to be the primary; None leaves the role wherever it is. `handover`:
-        `{"to": "1" | "any", "token": …}`: the role is handed over once, as soon as another token is declared than
-        before; not beside `primary_ordinal`. `automatic_failover_s`: with `replica`, the duration of the Lease by which
-        the agents fail over; None: they don't.
-
-        `sentinel`, with `failover` only: `{"name": the monitored name, "set": the Sentinels' StatefulSet, "namespace":
-        where that is (None: the instance's), "hosts": ["<host>:<port>", …] as members dial them, "replicas", "quorum",
-        "down_after_ms", "failover_timeout_ms", "parallel_syncs", "port": 26379, "ids": {"0": <40 hex digits>} or None,
-        "credentials": {"user", "secretName", "key"} to sign in at the Sentinels, "monitor_as": the same for the
-        Sentinels to sign in at the servers with (None: as `credentials` of the instance), "any_quorum": a quorum of
-        less than a majority is meant, "own": the set belongs to this instance}`. Where `set` is None the Sentinels are
-        reached by `hosts` alone. Secrets are of the instance's namespace.
+        Args:
+            architecture: "replica" or "failover".
+            timeout_s: Time limit in seconds for one `pulumi up` of the instance. Pulumi's custom timeouts do not reach
+                a dynamic provider.
+            allow_data_loss: Permits continuing although a missing member may have newer data.
+            primary_ordinal: Ordinal of the desired primary. None keeps the current primary.
+            handover: `{"to": "<ordinal>" | "any", "token": …}`. Each new token causes one switchover. Mutually
+                exclusive with `primary_ordinal`.
+            automatic_failover_s: For `replica`, the duration of the primary Lease in seconds. None disables automatic
+                failover.
+            sentinel: For `failover`, the Sentinel settings. Secrets are in the instance's namespace. The keys are:
+                name: The monitored name.
+                set: Name of the Sentinels' StatefulSet. If None, the Sentinels are reached only through `hosts`.
+                namespace: Namespace of that StatefulSet, or None for the instance's.
+                hosts: `<host>:<port>` of each Sentinel, as the members connect to it.
+                replicas, port: Number of Sentinels, and their port.
+                quorum, down_after_ms, failover_timeout_ms, parallel_syncs: The monitoring parameters.
+                any_quorum: Whether a quorum below a majority is allowed.
+                ids: Map from ordinal to Sentinel ID (40 hexadecimal digits), or None.
+                credentials: `{"user", "secretName", "key"}` to authenticate to the Sentinels.
+                monitor_as: Credentials with which the Sentinels authenticate to the servers, or None for the instance's
+                    `credentials`.
+                own: Whether this instance owns the Sentinels.
         """
         props: dict[str, Any] = {
             **connection.props(),
@@ -214,7 +224,7 @@ class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignme
             "automatic_failover_s": automatic_failover_s,
             "sentinel": dict(sentinel) if sentinel is not None else None,
             "paused": paused,
-            # Outputs: named here so that the resource has attributes for them.
+            # Pulumi creates output attributes only for the properties that are listed here.
             "formed": None,
             "phase": None,
             "conditions": None,

@@ -17,18 +17,19 @@ if TYPE_CHECKING:
 
 
 class NamespaceProvider(Provider):
-    """Pickled by reference into Pulumi's state: the path of this class may never change."""
+    """The provider of Namespace. Pulumi pickles it by reference, so its import path must not change."""
 
     def check_it(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
-        """Refuses to delete Sentinels that another instance has still, since without them nobody fails it over; and to
-        refer to some that there aren't.
+        """Reject a reference to Sentinels that do not exist, or that this run would delete with their owner.
+
+        The referencing instance would have no failover. Raises Blocked.
         """
         from valkeyctl.dataplane.errors import Blocked  # noqa: PLC0415
 
         watched = {} if is_unknown(news.get("watched")) else news.get("watched") or {}
-        gone = {one.instance for one in _undeclared(news)} if watched else set[str]()
+        removed = {instance.instance for instance in _undeclared(news)} if watched else set[str]()
         for name, owner in sorted(watched.items()):
-            if owner in gone:
+            if owner in removed:
                 raise Blocked(
                     f"{name} is watched by the Sentinels of {owner}, which isn't declared any more and would be "
                     "deleted with them",
@@ -44,33 +45,33 @@ class NamespaceProvider(Provider):
         return news
 
     def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
-        """Another name is another namespace, which is made before the former goes."""
+        """Replace the resource if the name changed. Otherwise warn about instances that the run will delete."""
         replaces = changed(olds, news, ("namespace",))
         differs = changed(olds, news, ("owner", *CONNECTION_KEYS))
         if not replaces:
-            _say_who_is_deleted(news)
+            _warn_of_deleted_instances(news)
         return dynamic.DiffResult(changes=bool(replaces or differs), replaces=replaces)
 
     def create_it(self, props: Props) -> dynamic.CreateResult:
-        """Creates it, or uses the one that is there."""
+        """Create the namespace, or use the existing one. Idempotent."""
         return dynamic.CreateResult(str(props["namespace"]), self.update_it({}, props))
 
     def read_it(self, id_: str, props: Props) -> dynamic.ReadResult:
-        """Gone is only what the API server says is gone."""
+        """Report the resource as deleted only if the API server confirms it. Only warns if the request fails."""
         from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
         from valkeyctl.kube.client import path_of  # noqa: PLC0415
         from valkeyctl.operations.session import api_of  # noqa: PLC0415
 
         place = place_of(props)
         try:
-            known = api_of(place).find(path_of("v1", "namespaces", None, place.namespace))
+            existing = api_of(place).find(path_of("v1", "namespaces", None, place.namespace))
         except ValkeyctlError as error:
             engine().warn(str(error))
             return dynamic.ReadResult(id_, props)
-        return dynamic.ReadResult(id_ if known is not None else None, props)
+        return dynamic.ReadResult(id_ if existing is not None else None, props)
 
     def update_it(self, olds: Props, news: Props) -> Props:
-        """As create; a namespace of the stack's former name is taken along."""
+        """Create the namespace if it is missing, and update its owner if the stack was renamed. Idempotent."""
         from valkeyctl.operations.namespaces import ensure_namespace  # noqa: PLC0415
         from valkeyctl.operations.session import api_of  # noqa: PLC0415
 
@@ -82,24 +83,27 @@ class NamespaceProvider(Provider):
         return dict(news)
 
     def delete_it(self, props: Props) -> None:
-        """Deletes what is ours, unless something in it has to stay; says what."""
+        """Delete the namespace if this stack owns it and nothing in it must be kept. Otherwise log the reason."""
         from valkeyctl.operations.namespaces import delete_namespace  # noqa: PLC0415
         from valkeyctl.operations.session import api_of  # noqa: PLC0415
 
         place = place_of(props)
-        told = delete_namespace(api_of(place), place.namespace, place.owner, engine().progress)
-        if told:
-            engine().info(told)
+        message = delete_namespace(api_of(place), place.namespace, place.owner, engine().progress)
+        if message:
+            engine().info(message)
 
 
-def _say_who_is_deleted(props: Props) -> None:
-    """Pulumi asks nobody about what is only to be deleted, and its own lines don't speak of data."""
-    for one in _undeclared(props):
-        engine().to_do(one.describe(), warn=True)
+def _warn_of_deleted_instances(props: Props) -> None:
+    """Warn about the data of each instance that was removed from the stack.
+
+    This resource does so because a preview calls no provider for a deletion, and Pulumi's output does not mention data.
+    """
+    for instance in _undeclared(props):
+        engine().to_do(instance.describe(), warn=True)
 
 
 def _lacks_sentinels(props: Props, owner: str) -> bool:
-    """Whether there is no such set; False where that can't be told."""
+    """Return whether the Sentinel StatefulSet of `owner` is missing. False if that cannot be determined."""
     from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
     from valkeyctl.kube.discovery import SentinelDirectory  # noqa: PLC0415
     from valkeyctl.kube.labels import sentinel_set_name  # noqa: PLC0415
@@ -110,12 +114,12 @@ def _lacks_sentinels(props: Props, owner: str) -> bool:
         return False
     try:
         return SentinelDirectory(api_of(place), place.namespace, sentinel_set_name(owner)).workload() is None
-    except ValkeyctlError:  # as below
+    except ValkeyctlError:  # `Preflight` reports an unreachable API server.
         return False
 
 
 def _undeclared(props: Props) -> list[Undeclared]:
-    """The stack's instances that it doesn't declare any more; none where that can't be told."""
+    """Return the stack's instances that exist but are no longer declared. Empty if that cannot be determined."""
     from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
     from valkeyctl.operations.namespaces import undeclared  # noqa: PLC0415
     from valkeyctl.operations.session import api_of  # noqa: PLC0415
@@ -125,16 +129,19 @@ def _undeclared(props: Props) -> list[Undeclared]:
         return []
     try:
         return undeclared(api_of(place), place.namespace, place.owner, declared)
-    except ValkeyctlError:  # who can't be asked is told of by what has to speak to it
+    except ValkeyctlError:  # `Preflight` reports an unreachable API server.
         return []
 
 
 class Namespace(dynamic.Resource, module="valkey", name="Namespace"):
-    """The namespace of one or more instances.
+    """The Kubernetes namespace of one or more instances.
 
-    An absent one is created, marked with its owner, and held to the `restricted` Pod Security Standard. One that exists
-    already is used as it is. Deleted is only what this stack created, and only once nothing else is in it: a retained
-    volume claim, or anything of somebody else, keeps it.
+    A missing namespace is created with an owner annotation and the `restricted` Pod Security Standard. An existing one
+    is used unchanged. Deleting the resource deletes the namespace only if this stack created it, and it contains no
+    retained PVC and no object of another owner.
+
+    Attributes:
+        namespace: Name of the namespace. Pass it to a component to make the component depend on this resource.
     """
 
     namespace: pulumi.Output[str]
@@ -150,8 +157,17 @@ class Namespace(dynamic.Resource, module="valkey", name="Namespace"):
         watched: Mapping[str, str] | None = None,
         opts: pulumi.ResourceOptions | None = None,
     ) -> None:
-        """`owner`: the stack. `instances`: all that it declares; of others that it has, a preview says what becomes of
-        their data. Without it, nothing is said. `watched`: whose Sentinels belong to a name that isn't among those.
+        """Declare the namespace.
+
+        Args:
+            name: Pulumi resource name.
+            connection: Connection to the Kubernetes cluster.
+            namespace: Name of the namespace.
+            owner: Identifier of the stack, for the owner annotation.
+            instances: Names of all instances that the stack declares. A preview warns about the data of any other
+                instance that the stack has in the namespace. None disables the warning.
+            watched: Map from each instance that references Sentinels outside `instances` to their owner's name.
+            opts: Pulumi resource options.
         """
         props: dict[str, Any] = {**connection.props(), "namespace": namespace, "owner": owner}
         if instances is not None:

@@ -15,20 +15,20 @@ from valkeyctl.providers.pulumi_compat import engine
 
 
 class PasswordProvider(Provider):
-    """Pickled by reference into Pulumi's state: the path of this class may never change."""
+    """The provider of Password. Pulumi pickles it by reference, so its import path must not change."""
 
     def check_it(self, olds: Props, news: Props) -> Props:
-        """Refuses at preview a Secret of somebody else."""
+        """Reject an existing Secret of another owner, as early as the preview."""
         from valkeyctl.kube.secrets import refuse_foreign_secret  # noqa: PLC0415
 
         if not is_unknown(news):
-            known = _secret(news)
-            if known is not None:
-                refuse_foreign_secret(known, *owners(olds, news))
+            secret = _read_secret(news)
+            if secret is not None:
+                refuse_foreign_secret(secret, *owners(olds, news))
         return news
 
     def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
-        """Looks at the Secret itself: one without the key is filled again."""
+        """Report a change if an input changed or the Secret lacks the key. Only warns if the API request fails."""
         from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
         from valkeyctl.kube.secrets import has_key  # noqa: PLC0415
 
@@ -36,28 +36,32 @@ class PasswordProvider(Provider):
         differs = bool(changed(olds, news, ("key", "owner", "labels", *CONNECTION_KEYS)))
         if not replaces and not differs:
             try:
-                differs = not has_key(_secret(news), str(news["key"]))
+                differs = not has_key(_read_secret(news), str(news["key"]))
             except ValkeyctlError as error:
                 engine().warn(str(error))
         return dynamic.DiffResult(changes=bool(replaces) or differs, replaces=replaces)
 
     def create_it(self, props: Props) -> dynamic.CreateResult:
-        """Generates it, unless it is there."""
+        """Generate the password unless it exists; see `update_it`."""
         return dynamic.CreateResult(f"{props['namespace']}/{props['secret_name']}", self.update_it({}, props))
 
     def read_it(self, id_: str, props: Props) -> dynamic.ReadResult:
-        """Gone is only what the API server says is gone."""
+        """Report the resource as deleted only if the API server confirms it. Only warns if the request fails."""
         from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
 
         try:
-            known = _secret(props)
+            secret = _read_secret(props)
         except ValkeyctlError as error:
             engine().warn(str(error))
             return dynamic.ReadResult(id_, props)
-        return dynamic.ReadResult(id_ if known is not None else None, props)
+        return dynamic.ReadResult(id_ if secret is not None else None, props)
 
     def update_it(self, olds: Props, news: Props) -> Props:
-        """As create."""
+        """Generate the password unless the Secret already has the key. Idempotent.
+
+        Raises OwnedByOthers if the Secret has another owner, and SecretMissing if running servers use a password that
+        the Secret no longer contains.
+        """
         from valkeyctl.kube.labels import INSTANCE_LABEL  # noqa: PLC0415
         from valkeyctl.kube.secrets import ensure_password  # noqa: PLC0415
         from valkeyctl.operations.session import api_of  # noqa: PLC0415
@@ -75,19 +79,19 @@ class PasswordProvider(Provider):
         return dict(news)
 
     def delete_it(self, props: Props) -> None:
-        """Deletes our Secret, and no other's."""
+        """Delete the Secret unless it has another owner. Idempotent."""
         from valkeyctl.kube.client import path_of  # noqa: PLC0415
         from valkeyctl.kube.ownership import owner_of  # noqa: PLC0415
         from valkeyctl.operations.session import api_of  # noqa: PLC0415
 
         place = place_of(props)
-        known = _secret(props)
-        if known is not None and owner_of(known) == place.owner:
+        secret = _read_secret(props)
+        if secret is not None and owner_of(secret) == place.owner:
             path = path_of("v1", "secrets", place.namespace, str(props["secret_name"]))
-            api_of(place).delete(path, uid=str(known["metadata"]["uid"]))
+            api_of(place).delete(path, uid=str(secret["metadata"]["uid"]))
 
 
-def _secret(props: Props) -> dict[str, Any] | None:
+def _read_secret(props: Props) -> dict[str, Any] | None:
     from valkeyctl.kube.client import path_of  # noqa: PLC0415
     from valkeyctl.operations.session import api_of  # noqa: PLC0415
 
@@ -96,9 +100,9 @@ def _secret(props: Props) -> dict[str, Any] | None:
 
 
 class Password(dynamic.Resource, module="valkey", name="Password"):
-    """Generates the password into a Secret if that is absent; tells only the Secret's name and key.
+    """A generated password, stored under `key` in the Secret `secret_name`. An existing password is kept.
 
-    Idempotent: an existing key of our Secret is kept as it is. The password never enters Pulumi's state.
+    The password never enters Pulumi's state. The outputs identify only the Secret and the key.
     """
 
     secret_name: pulumi.Output[str]

@@ -15,13 +15,7 @@ from valkeyctl.providers.base import Connection, Props, Provider, options, urns
 from valkeyctl.providers.pulumi_compat import engine, requested_urn
 from valkeyctl.providers.replace_guard import refuse_replaced_provider
 
-# Preflight: the first resource of an instance. It refuses, before any write, objects that belong to somebody else.
-#
-# Then it makes what the Pods' agents write into and may not make: the status ConfigMap, the one that will tell them
-# what is declared, and the Lease.
-
-#: What a change of is an update: the objects are looked at once more, or something is done before they are written.
-_COMPARED = (
+_UPDATE_KEYS = (
     "owner",
     "former_owners",
     "objects",
@@ -40,15 +34,16 @@ _COMPARED = (
 
 
 class PreflightProvider(Provider):
-    """Pickled by reference into Pulumi's state: the path of this class may never change."""
+    """The provider of Preflight. Pulumi pickles it by reference, so its import path must not change."""
 
     one_per_instance = True
 
     def check_it(self, olds: Props, news: Props) -> Props:
-        """Refuses, already at preview, what can't be done: moves, changes of storage, older servers, foreign objects,
-        and what the instance as it stands doesn't allow: refused by a later resource, half of it would be written.
+        """Reject unsupported or unsafe changes, as early as the preview.
 
-        As far as names and cluster are known.
+        These include a new namespace or name, storage changes, downgrades, objects of other owners, and changes that
+        the running instance does not allow. If a later resource rejected them, they would already be partly applied.
+        Checks that need the Kubernetes cluster are skipped while an input is unknown.
         """
         from valkeyctl.providers import preflight_checks as checks  # noqa: PLC0415
         from valkeyctl.providers.preflight_checks import has_servers, refuse_to_drop_orphans  # noqa: PLC0415
@@ -63,10 +58,10 @@ class PreflightProvider(Provider):
             if olds and not found:
                 checks.refuse_to_leave_behind(olds, inputs)
             running = checks.running_pods(inputs)
-            checks.refuse_other_tls(inputs, running)  # before what a person may consent to: that gets nobody past it
+            checks.refuse_other_tls(inputs, running)  # Before the checks that `allow_data_loss` can override.
             if has_servers(inputs):
-                checks.refuse_other_architecture(inputs)  # first: to put the storage back, too, would help nobody
-            refuse_to_drop_orphans(olds, inputs)  # before those that take Pods without a StatefulSet for gone
+                checks.refuse_other_architecture(inputs)  # Before the volume checks, whose fix would not help.
+            refuse_to_drop_orphans(olds, inputs)  # Before the checks that treat orphaned Pods as missing.
             if not olds:
                 checks.refuse_other_volumes(inputs, found)
                 checks.warn_of_taking_over(inputs, found)
@@ -78,12 +73,15 @@ class PreflightProvider(Provider):
         return inputs
 
     def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
-        """The same namespace and instance are updated in place; others are another instance."""
-        from valkeyctl.providers import preflight_steps as steps  # noqa: PLC0415 - as above
-        from valkeyctl.providers.preflight_checks import has_servers  # noqa: PLC0415 - as above
+        """Report a change if an input changed, or a scale-in, pause or resume is pending. Log the planned steps.
+
+        A new namespace or instance name is a replacement.
+        """
+        from valkeyctl.providers import preflight_steps as steps  # noqa: PLC0415
+        from valkeyctl.providers.preflight_checks import has_servers  # noqa: PLC0415
 
         replaces = changed(olds, news, ("namespace", "instance"))
-        differs = bool(changed(olds, news, _COMPARED))
+        differs = bool(changed(olds, news, _UPDATE_KEYS))
         if not replaces and not is_unknown(news) and has_servers(news):
             for line in foretell(olds, news):
                 engine().to_do(line)
@@ -92,14 +90,15 @@ class PreflightProvider(Provider):
         return dynamic.DiffResult(changes=bool(replaces or differs), replaces=replaces)
 
     def create_it(self, props: Props) -> dynamic.CreateResult:
-        """Looks once more: somebody may have been faster than this `up`. What still goes is waited for.
+        """Repeat the ownership and certificate checks, and prepare for the first write.
 
-        Settings are tried before any file has them. What is there already Pulumi has no state of, unless this is made
-        in place of itself (`pulumi up --replace`).
+        Another writer may have created objects since `check`. This waits for terminating objects, and dry-runs the
+        settings before they reach a ConfigMap. Existing objects are not in Pulumi's state unless this is a replacement
+        (`pulumi up --replace`), so their old field managers are released.
         """
-        from valkeyctl.providers import preflight_checks as checks  # noqa: PLC0415 - as above
-        from valkeyctl.providers import preflight_steps as steps  # noqa: PLC0415 - as above
-        from valkeyctl.providers.preflight_checks import has_servers  # noqa: PLC0415 - as above
+        from valkeyctl.providers import preflight_checks as checks  # noqa: PLC0415
+        from valkeyctl.providers import preflight_steps as steps  # noqa: PLC0415
+        from valkeyctl.providers.preflight_checks import has_servers  # noqa: PLC0415
 
         found = checks.refuse_foreign_objects(props)
         checks.look_at_certificate(props)
@@ -114,12 +113,14 @@ class PreflightProvider(Provider):
         return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", dict(props))
 
     def update_it(self, olds: Props, news: Props) -> Props:
-        """As create. Last, where members are to go, the primaries' roles move off them, and where all of them are to
-        stop for a pause, everything is brought to rest: the StatefulSets, which follow, don't ask.
+        """Repeat the checks of `create_it`, and prepare the servers for a scale-in, pause or resume.
+
+        Switchovers away from members to be removed, and the preparation for a pause, must happen here: the StatefulSets
+        are updated next, and they stop Pods regardless of role.
         """
-        from valkeyctl.providers import preflight_checks as checks  # noqa: PLC0415 - as above
-        from valkeyctl.providers import preflight_steps as steps  # noqa: PLC0415 - as above
-        from valkeyctl.providers.preflight_checks import has_servers  # noqa: PLC0415 - as above
+        from valkeyctl.providers import preflight_checks as checks  # noqa: PLC0415
+        from valkeyctl.providers import preflight_steps as steps  # noqa: PLC0415
+        from valkeyctl.providers.preflight_checks import has_servers  # noqa: PLC0415
 
         found = checks.refuse_foreign_objects(news)
         checks.look_at_certificate(news)
@@ -134,12 +135,13 @@ class PreflightProvider(Provider):
         return dict(news)
 
     def delete_it(self, props: Props) -> None:
-        """The last of an instance to go: with it go its status, what was declared to its agents, and the Lease.
+        """Delete what remains of the instance after all its other resources are gone. Idempotent.
 
-        And what a killed pulumi made without coming to write it down: Pulumi doesn't know of it, and would leave it.
-        So it would Pods whose StatefulSet was deleted around them.
-        Claims are not touched, what they hold may be meant to stay; but they note what an instance that comes back to
-        them has to know.
+        That includes the status and desired-state ConfigMaps, the Lease, orphaned Pods, and objects that an interrupted
+        Pulumi run created without recording them in its state.
+
+        PVCs are never deleted here, because they may be retained. They are annotated with the state that a recreated
+        instance needs, such as the last primaries.
         """
         from valkeyctl.kube.ownership import remove_owned  # noqa: PLC0415
         from valkeyctl.kube.status import remove_traces  # noqa: PLC0415
@@ -154,24 +156,24 @@ class PreflightProvider(Provider):
         )
 
         place = place_of(props)
-        api, ours = api_of(place), owners({}, props)
-        forgotten = {one for one in objects_of(props) if one.kind != "PersistentVolumeClaim"}
+        api, owner_ids = api_of(place), owners({}, props)
+        leftovers = {item for item in objects_of(props) if item.kind != "PersistentVolumeClaim"}
         if has_servers(props):
-            forgotten |= workloads_of(api, place)
-        for one in remove_owned(api, place.namespace, forgotten, ours):
-            engine().info(f"{one.kind} {one.name} was left by an interrupted run, and is deleted")
+            leftovers |= workloads_of(api, place)
+        for item in remove_owned(api, place.namespace, leftovers, owner_ids):
+            engine().info(f"{item.kind} {item.name} was left by an interrupted run, and is deleted")
         delete_orphans(props)
         if has_servers(props):
             remember(api, place.namespace, place.instance, place.owner, claims_of(props))
-            remove_traces(api, place.namespace, place.instance, ours)
+            remove_traces(api, place.namespace, place.instance, owner_ids)
 
 
 class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
-    """Looks at every object that the instance is going to write, and refuses those that others own.
+    """The first resource of an instance, on which all others depend. It rejects unsafe changes before any write.
 
-    Everything else of an instance depends on it. `check` looks at preview, `create` and `update` once more just before
-    the first write. Writes only what goes beside Pulumi's Kubernetes provider (two ConfigMaps and the Lease that
-    lifecycle and agents speak through), and removes that on deletion, as the last of the instance.
+    The checks run in `check` during the preview. `create` and `update` repeat the ownership and certificate checks just
+    before the first write. The resource also creates the status ConfigMap, the desired-state ConfigMap and the Lease,
+    which `pulumi up` and the agents share outside Pulumi's Kubernetes provider. It is deleted last, and removes them.
     """
 
     def __init__(
@@ -205,24 +207,27 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         cluster_identifier: pulumi.Input[str] | None = None,
         opts: pulumi.ResourceOptions | None = None,
     ) -> None:
-        """`objects`: each `{"kind": …, "apiVersion": …, "name": …}`, all of `namespace`, names known at preview.
+        """Declare the checks. See `SlotAssignment` for the shared arguments.
 
-        `storage`: what each Pod's volume is, `{"size": "1Gi", "bytes": …, "storageClassName": …}`; None: no volumes.
-        `persistent`: whether servers leave their data there when they stop. `settings`: what running servers are going
-        to be told; a change is tried on one of them before it is written, where one of the release line of `version`
-        answers. `start`: `{"image": …, "settings": {…}}`, the image and the settings that take a start: where they
-        change, and where no running server can judge the others, one is started for a moment to try them all; None
-        where the stack config names no setting. `trial_placement`: where that server's Pod runs, as for
-        `Trial`. `replicas`: how many each primary is to have. `shards`, `slots`, `workload_revision`,
-        `allow_data_loss`, `credentials` and `paused` as for `SlotAssignment`. `tls`: the certificates of servers that
-        speak
-        it, and whom they have to speak for, as for `look_at_certificates`. `architecture`: "replica" or "failover";
-        None for a cluster; "sentinel" for a set of Sentinels by itself, of which nothing but its objects counts.
-        `sentinels`: as `sentinel` of `PrimaryAssignment`, where the instance has Sentinels: before some of them go,
-        they are
-        released. `sentinel_storage`: as `storage`, of its own Sentinels; False where they have none. `provider_id`: of
-        the program's own Kubernetes provider, where `connection` is what that says. `cluster_identifier`: of the
-        provider that makes the objects.
+        Args:
+            objects: `{"kind", "apiVersion", "name"}` of each object that the instance writes in `namespace`. The names
+                must be known during the preview.
+            storage: `{"size", "bytes", "storageClassName"}` of each Pod's PVC, or None without PVCs.
+            persistent: Whether the servers keep their data on the volumes when they stop.
+            settings: The live settings. A change is tested on a running server of the same minor version as `version`,
+                if one responds, before it is written.
+            start: `{"image", "settings"}` with the settings that require a restart, or None if the spec has no
+                `config`. If it changes, or no running server can test the live settings, a temporary server tests all
+                settings.
+            trial_placement: Scheduling fields of the Pod of that temporary server.
+            replicas: Number of replicas per primary.
+            tls: `{"secretName", "members", "services"}` for `look_at_certificates`, or None without TLS.
+            architecture: "replica" or "failover". None or "cluster" means a cluster. "sentinel" means a standalone set
+                of Sentinels, which skips the checks and steps for servers.
+            sentinels: The `sentinel` input of `PrimaryAssignment`. Sentinels are deregistered before a scale-in.
+            sentinel_storage: Like `storage`, for the instance's own Sentinels. False if they have no PVCs.
+            provider_id: ID of the program's Kubernetes provider, if `connection` is derived from it.
+            cluster_identifier: Cluster identifier of the provider that creates the objects.
         """
         props: dict[str, Any] = {
             **connection.props(),
@@ -234,7 +239,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             "persistent": persistent,
             "settings": dict(settings) if settings is not None else None,
             "start": dict(start) if start is not None else None,
-            # Not compared: by itself it is no reason to try settings once more.
+            # Not compared in `diff`, because a change to it alone does not require another dry run.
             "trial_placement": dict(trial_placement) if trial_placement is not None else None,
             "version": version,
             "replicas": replicas,

@@ -51,69 +51,69 @@ from valkeyctl.providers.pulumi_compat import engine, requested_urn
 from valkeyctl.providers.replace_guard import server_of, way_of
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What the inputs of `Preflight` say, in the words of those who work with them.
+# Accessors for the inputs of `Preflight`.
 
 
 def architecture_of(props: Props) -> str:
-    """ "cluster", where none is declared."""
+    """Return the topology, which defaults to "cluster"."""
     return str(props.get("architecture") or CLUSTER)
 
 
 def has_servers(props: Props) -> bool:
-    """Whether it is an instance, and no set of Sentinels by itself: that has objects, and nothing to be careful of."""
+    """Return whether the inputs describe an instance with servers, as opposed to a standalone set of Sentinels."""
     return architecture_of(props) != SENTINEL
 
 
 def is_dataset(props: Props) -> bool:
-    """Whether all members have the same data."""
+    """Return whether the instance is a replication group."""
     return architecture_of(props) in (REPLICA, FAILOVER)
 
 
 def shards_of(props: Props) -> int | None:
-    """How many a cluster is to have; None for a dataset."""
+    """Return the desired number of shards of a cluster, or None for other topologies."""
     return None if props.get("shards") is None else int(props["shards"])
 
 
 def objects_of(props: Props) -> list[Wanted]:
-    """The objects that the instance is going to write."""
+    """Return the Kubernetes objects that the instance writes."""
     return [Wanted(str(o["apiVersion"]), str(o["kind"]), str(o["name"])) for o in props.get("objects") or []]
 
 
 def claims_of(props: Props) -> list[str]:
-    """The names of its volume claims."""
-    return [one.name for one in objects_of(props) if one.kind == "PersistentVolumeClaim"]
+    """Return the names of the instance's PVCs."""
+    return [item.name for item in objects_of(props) if item.kind == "PersistentVolumeClaim"]
 
 
 def settings_of(told: Mapping[str, Any]) -> dict[str, str]:
-    """The servers' settings, name → value."""
+    """Return the "settings" entry of `told` as a map from directive to value."""
     return {str(name): str(value) for name, value in (told.get("settings") or {}).items()}
 
 
 def sentinels_of(props: Props) -> Watch | None:
-    """The Sentinels that watch the instance; None where there are none."""
+    """Return the settings of the Sentinels that monitor the instance, or None if there are none."""
     return watch_of(props.get("sentinels"), place_of(props).namespace)
 
 
 def workloads_of(api: Api, place: Place) -> set[Wanted]:
-    """The StatefulSets of its shards that there are, declared or not. Errors: those of the API."""
+    """Return the instance's existing shard StatefulSets, whether declared or not. Raises API errors."""
     found = Directory(api, place.namespace, place.instance).workloads()
-    return {Wanted("apps/v1", "StatefulSet", str(one["metadata"]["name"])) for one in found}
+    return {Wanted("apps/v1", "StatefulSet", str(item["metadata"]["name"])) for item in found}
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What `Preflight` does about Pods whose StatefulSet was deleted around them.
+# Orphaned Pods, whose StatefulSet was deleted without them (`kubectl delete --cascade=orphan`).
 #
-# They can't be asked, so nothing could move their slots or roles, or hold their writes, before they go; and where no
-# StatefulSet of theirs is declared any more, they wouldn't go at all.
+# Discovery does not find them, so nothing can migrate their slots, switch over or pause their writes before they are
+# removed. If their StatefulSet is no longer declared, nothing would remove them at all.
 
 
 def refuse_to_drop_orphans(olds: Props, news: Props) -> None:
-    """Refuses a declaration by which one of them is to go; warns of those that are taken up again. Only reads.
+    """Reject a spec that removes or pauses an orphaned Pod, and warn about those that will be adopted. Read-only.
 
-    Errors: ChangeRefused; those of the API.
+    Raises ChangeRefused, or API errors.
     """
     found = _orphans(news, _workloads(olds) | _workloads(news))
-    if dropped := [one for one in found if not _is_declared(one, news)]:
+    if dropped := [orphan for orphan in found if not _is_declared(orphan, news)]:
         raise ChangeRefused(
             f"Pods are there without their StatefulSet, which somebody has deleted, and aren't declared to run: "
             f"{_named(dropped, ', ')}. Nothing can be moved off them, or brought to rest, before they have one again",
@@ -130,32 +130,32 @@ def refuse_to_drop_orphans(olds: Props, news: Props) -> None:
 
 
 def delete_orphans(props: Props) -> None:
-    """Of an instance that is destroyed, unless it is another stack's by now. Idempotent. Errors: those of the API."""
+    """Delete the orphaned Pods of a destroyed instance, unless another stack owns it. Idempotent; raises API errors."""
     place, found = place_of(props), _orphans(props, _workloads(props))
     api = api_of(place)
-    # Pods don't say whose they are.
+    # Pods have no owner annotation, so the status ConfigMap decides.
     status = api.find(path_of("v1", "configmaps", place.namespace, status_name(place.instance))) if found else None
     if status is not None and owner_of(status) not in owners({}, props):
         return
-    for one in found:
-        delete_now(api, place.namespace, one.pod, uid=one.uid)
-        engine().info(f"Pod {one.pod} was left without its StatefulSet, and is deleted")
+    for orphan in found:
+        delete_now(api, place.namespace, orphan.pod, uid=orphan.uid)
+        engine().info(f"Pod {orphan.pod} was left without its StatefulSet, and is deleted")
 
 
 def _orphans(props: Props, workloads: set[str]) -> list[Orphan]:
-    """Those of these StatefulSets, and of any shard."""
+    """Return the orphaned Pods of the StatefulSets in `workloads`, and of any shard of the instance."""
     place = place_of(props)
-    # A set of Sentinels by itself goes by the name of its objects here.
+    # For a standalone set of Sentinels, the `instance` input includes the suffix `-sentinel`.
     name = place.instance if has_servers(props) else place.instance.removesuffix(sentinel_set_name(""))
 
-    def is_ours(workload: str) -> bool:
+    def belongs_to_instance(workload: str) -> bool:
         return workload in workloads or (has_servers(props) and shard_of(workload, name) is not None)
 
-    return find_orphans(api_of(place), place.namespace, name, is_ours)
+    return find_orphans(api_of(place), place.namespace, name, belongs_to_instance)
 
 
 def _workloads(props: Props) -> set[str]:
-    return {one.name for one in objects_of(props) if one.kind == "StatefulSet"}
+    return {item.name for item in objects_of(props) if item.kind == "StatefulSet"}
 
 
 def _is_declared(orphan: Orphan, props: Props) -> bool:
@@ -168,16 +168,19 @@ def _is_declared(orphan: Orphan, props: Props) -> bool:
 
 
 def _named(orphans: Sequence[Orphan], between: str) -> str:
-    return between.join(one.pod for one in orphans)
+    return between.join(orphan.pod for orphan in orphans)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What `Preflight` refuses, and warns of, before anything is written: what others own, and what can't be done to what is
-# there. Each raises ChangeRefused, or the errors of the API.
+# Checks that run before any write. A failed check raises a ValkeyctlError, usually ChangeRefused. Any check can also
+# raise API errors.
 
 
 def refuse_foreign_objects(props: Props) -> Mapping[Wanted, Object]:
-    """Refuses what is others'; returns what is there of this instance."""
+    """Return the instance's existing objects. Raises OwnedByOthers if any has another owner.
+
+    Also rejects an unsupported Kubernetes version.
+    """
     place = place_of(props)
     refuse_too_old(api_of(place))
     wanted = objects_of(props)
@@ -193,19 +196,20 @@ def refuse_foreign_objects(props: Props) -> Mapping[Wanted, Object]:
 
 
 def refuse_to_leave_behind(olds: Props, news: Props) -> None:
-    """Refuses to go to another cluster, where nothing of the instance is, while something is left in the former one.
+    """Reject a move to another Kubernetes cluster while objects of the instance remain in the previous one.
 
-    Not where both ways lead to the same API server: then somebody has deleted everything by hand.
+    Call it if the new connection finds no objects. If both connections reach the same API server, the objects were
+    deleted manually, and the check passes.
     """
     before, after = way_of(olds), way_of(news)
     if before == after or (former := server_of(before)) == server_of(after):
         return
-    place, left = place_of(olds), True
+    place, objects_remain = place_of(olds), True
     if former:
-        # Who doesn't answer any more may have it still.
+        # If the previous cluster does not respond, assume that the objects still exist.
         with suppress(ValkeyctlError):
-            left = bool(find(api_of(place), place.namespace, objects_of(olds)))
-    if not left:
+            objects_remain = bool(find(api_of(place), place.namespace, objects_of(olds)))
+    if not objects_remain:
         return
     keys = [key for key in ("context", "kubeconfig") if olds.get(key) != news.get(key)]
     raise ChangeRefused(
@@ -219,7 +223,7 @@ def refuse_to_leave_behind(olds: Props, news: Props) -> None:
 
 
 def refuse_other_storage(olds: Props, news: Props) -> None:
-    """Refuses volumes of another kind than those that there are."""
+    """Reject an unsupported change to the storage, unless the instance was never Ready and its objects are gone."""
     if is_unknown(news):
         refuse_storage_change(olds, news)
         return
@@ -230,23 +234,23 @@ def refuse_other_storage(olds: Props, news: Props) -> None:
 
 
 def refuse_other_architecture(props: Props) -> None:
-    """Refuses to make a dataset of a cluster, and the other way round."""
-    claims = [one for one in objects_of(props) if one.kind == "PersistentVolumeClaim"]
+    """Reject a change from a cluster to a replication group, or the reverse."""
+    claims = [item for item in objects_of(props) if item.kind == "PersistentVolumeClaim"]
     refuse_another_kind(place_of(props), architecture_of(props), owners({}, props), claims)
 
 
 def refuse_other_volumes(news: Props, found: Mapping[Wanted, Object]) -> None:
-    """Refuses other volumes than there are, for an instance that Pulumi has no state of."""
-    # What still goes, as after a `destroy` a moment ago, is waited for before anything is written.
-    refuse_other_than_there(place_of(news), news, [one for one, item in found.items() if not terminating(item)])
+    """Reject storage that differs from the existing volumes of an instance that is not in Pulumi's state."""
+    # Ignore terminating objects, such as after a recent destroy: `create` waits until they are gone.
+    refuse_other_than_there(place_of(news), news, [key for key, item in found.items() if not terminating(item)])
 
 
 def warn_of_taking_over(news: Props, found: Mapping[Wanted, Object]) -> None:
-    """Warns where an instance runs that Pulumi has no state of, and that is this stack's by its name alone.
+    """Warn before adopting a running instance that has this stack's owner annotation but is not in its state.
 
-    Backends without organizations call each one `organization`: there two people's stacks may have the same name.
+    Backends without organizations all use the name `organization`, so the stacks of two users can have the same owner.
     """
-    runs = any(one.kind == "StatefulSet" and not terminating(item) for one, item in found.items())
+    runs = any(key.kind == "StatefulSet" and not terminating(item) for key, item in found.items())
     if runs and not urns.is_in_state(requested_urn()):
         engine().warn(
             f"{news['instance']} is there already, made under the name of this very stack ({news['owner']}), and "
@@ -257,27 +261,27 @@ def warn_of_taking_over(news: Props, found: Mapping[Wanted, Object]) -> None:
 
 
 def warn_of_missing_classes(olds: Props, news: Props) -> None:
-    """Warns where new volumes are of a StorageClass that isn't there."""
+    """Warn if the StorageClass of new volumes does not exist."""
     for line in missing_classes(api_of(place_of(news)), olds, news):
         engine().warn(line)
 
 
 def refuse_unsafe_changes(olds: Props, news: Props, running: Sequence[Object]) -> None:
-    """Refuses what would lose data without consent, and another password than the one that servers have."""
+    """Reject changes that lose data without `allow_data_loss`, and a Secret whose password the servers do not use."""
     place = place_of(news)
     api = api_of(place)
     status = read_status(api, place.namespace, place.instance)
     refuse_unsafe(olds, news, status, runs=bool(running))
     refuse_other_password(place, news.get("credentials"), status, running)
     shards = shards_of(news)
-    seen = status or parse_status({"metadata": {}, "data": recall(api, place.namespace, claims_of(news))})
-    refuse_without_last_primaries(place, int(news.get("replicas") or 0), seen.primaries)
+    last_status = status or parse_status({"metadata": {}, "data": recall(api, place.namespace, claims_of(news))})
+    refuse_without_last_primaries(place, int(news.get("replicas") or 0), last_status.primaries)
     if shards is not None and not olds and status is None:
-        refuse_fewer_shards(shards, seen.layout)
+        refuse_fewer_shards(shards, last_status.layout)
 
 
 def running_pods(props: Props) -> Sequence[Object]:
-    """The Pods of the servers that run, or of the Sentinels where it is a set of these by itself."""
+    """Return the running server Pods, or the running Sentinel Pods of a standalone set."""
     place = place_of(props)
     if has_servers(props):
         return running_servers(api_of(place), place.namespace, place.instance)
@@ -285,12 +289,12 @@ def running_pods(props: Props) -> Sequence[Object]:
 
 
 def _running_sentinels(place: Place, name: str) -> Sequence[Object]:
-    """The Pods of a set that run: others can be replaced by whatever is declared."""
+    """Return the running Pods of a set of Sentinels. The other Pods can safely be replaced with any spec."""
     return [pod for pod in SentinelDirectory(api_of(place), place.namespace, name).pods() if runs(pod)]
 
 
 def refuse_other_tls(props: Props, running: Sequence[Object]) -> None:
-    """Refuses to bring or take TLS, or to change its authority, beside servers or Sentinels that run."""
+    """Reject enabling or disabling TLS, or changing the CA, while servers or Sentinels are running."""
     place, secret = place_of(props), str((props.get("tls") or {}).get("secretName") or "")
     refuse_other_language(place, secret, running, PodGroup.SERVERS if has_servers(props) else PodGroup.SHARED_SENTINELS)
     if (watch := sentinels_of(props)) is not None and watch.own and watch.set_name:
@@ -298,7 +302,7 @@ def refuse_other_tls(props: Props, running: Sequence[Object]) -> None:
 
 
 def refuse_older_servers(olds: Props, props: Props) -> None:
-    """Refuses servers that couldn't read the data of those that run."""
+    """Reject a downgrade to a minor version that may be unable to read the existing data."""
     refuse_downgrade(
         place_of(props),
         shards=shards_of(props),
@@ -311,6 +315,6 @@ def refuse_older_servers(olds: Props, props: Props) -> None:
 
 
 def look_at_certificate(props: Props, *, planning: bool = False) -> None:
-    """Refuses certificates that can't serve. `planning`: their Secret may still have to be made."""
+    """Reject an unusable TLS certificate. With `planning`, the Secret may be missing: the run may still create it."""
     if props.get("tls"):
         look_at_certificates(place_of(props), props["tls"], engine(), planning=planning)

@@ -32,8 +32,8 @@ from valkeyctl.providers.pulumi_compat import engine
 
 
 def say_who_goes(props: Props) -> bool:
-    """Whether there are members that aren't declared any more; says who, and whose role has to move first."""
-    place, declared = place_of(props), _retreating(props)
+    """Log a pending removal of members, its switchovers, and Sentinel scaling. Return whether any is pending."""
+    place, spec = place_of(props), _replica_scale_in(props)
     if props.get("paused"):
         return False
     sentinels, roles_that_move = "", scale_in.roles_that_move
@@ -46,47 +46,47 @@ def say_who_goes(props: Props) -> bool:
         )
     if sentinels:
         engine().to_do(sentinels)
-    going: Sequence[Member] = ()
+    removed: Sequence[Member] = ()
     if props.get("replicas") is not None:
-        with suppress(ValkeyctlError):  # an API server that doesn't answer is told of elsewhere
-            going = scale_in.members_that_go(place, declared.replicas)
-    if not going:
+        with suppress(ValkeyctlError):  # Other checks report an unreachable API server.
+            removed = scale_in.members_that_go(place, spec.replicas)
+    if not removed:
         return bool(sentinels)
-    engine().to_do(f"take out {', '.join(map(str, going))}")
-    for line in roles_that_move(place, declared):
+    engine().to_do(f"take out {', '.join(map(str, removed))}")
+    for line in roles_that_move(place, spec):
         engine().to_do(line)
     return True
 
 
 def say_who_rests(props: Props) -> bool:
-    """Whether Pods run that are to rest, or rest that are to run; says which in a line."""
+    """Log a pending pause or resume, and return whether there is one."""
     watch = sentinels_of(props)
-    beside = f" and their {watch.replicas} Sentinels" if watch is not None and watch.own else ""
-    line = to_do(place_of(props), paused=bool(props.get("paused")), shards=shards_of(props), beside=beside)
+    suffix = f" and their {watch.replicas} Sentinels" if watch is not None and watch.own else ""
+    line = to_do(place_of(props), paused=bool(props.get("paused")), shards=shards_of(props), beside=suffix)
     if line:
         engine().to_do(line)
     return bool(line)
 
 
 def await_leaving(props: Props, found: Mapping[Wanted, Object]) -> None:
-    """Waits for objects that are still being deleted, as after a scale in or a `destroy` a moment ago."""
+    """Wait until the terminating objects in `found` are gone, such as after a recent scale-in or destroy."""
     place = place_of(props)
     wait_until_gone(api_of(place), place.namespace, found, engine().waiting)
 
 
 def release(props: Props, found: Mapping[Wanted, Object]) -> None:
-    """Lets Pulumi write fields that it has written before, in a state that is lost."""
+    """Release the fields that Pulumi's field managers from a lost state still own, so that Pulumi can write them."""
     place = place_of(props)
     release_fields(api_of(place, patience_s=WRITE_PATIENCE_S), place.namespace, found)
 
 
 def try_settings(olds: Props, news: Props) -> None:
-    """Has changed settings tried, and all of them where the image is another one."""
+    """Dry-run the settings if they or the image changed. Raises SettingRefused if a server rejects one."""
     start: Mapping[str, Any] = news.get("start") or {}
     live, at_start = (bool(news.get(key) and changed(olds, news, (key,))) for key in ("settings", "start"))
     if not live and not at_start:
         return
-    declared = Declared(
+    spec = Declared(
         live=settings_of(news),
         version=str(news.get("version") or ""),
         port=int(news.get("port") or 6379),
@@ -96,29 +96,29 @@ def try_settings(olds: Props, news: Props) -> None:
         cluster=not is_dataset(news),
         placement=news.get("trial_placement") or {},
     )
-    rehearse(place_of(news), declared, live=live, at_start=at_start, engine=engine())
+    rehearse(place_of(news), spec, live=live, at_start=at_start, engine=engine())
 
 
 def make_words(props: Props) -> None:
-    """Makes what lifecycle and agents speak through, where it isn't there yet.
+    """Create the status ConfigMap, the desired-state ConfigMap and the Lease if they are missing. Idempotent.
 
-    An instance that comes back to volumes that were kept goes on from what they remember.
+    If the instance is recreated on retained PVCs, the status is restored from their annotations.
     """
     place = place_of(props)
     api, architecture = api_of(place, patience_s=WRITE_PATIENCE_S), architecture_of(props)
-    comes_back = read_status(api, place.namespace, place.instance) is None
-    remembered = recall(api, place.namespace, claims_of(props)) if comes_back else None
+    status_missing = read_status(api, place.namespace, place.instance) is None
+    remembered = recall(api, place.namespace, claims_of(props)) if status_missing else None
     ensure_status(api, place.namespace, place.instance, place.owner, architecture=architecture, remembered=remembered)
     for ensure in (ensure_declared, ensure_lease):
         ensure(api, place.namespace, place.instance, place.owner, architecture=architecture)
 
 
 def see_that_slots_fit(props: Props) -> None:
-    """Refuses fewer shards than there are, where those that stay haven't the memory for it."""
+    """Reject a scale-in if the remaining shards lack the memory for the migrated slots."""
     shards, slots = shards_of(props), props.get("slots")
     if shards is None or props.get("paused"):
         return
-    declared = ShardScaleIn(
+    spec = ShardScaleIn(
         shards=shards,
         replicas=int(props.get("replicas") or 0),
         slots=layout_of(slots) if slots else None,
@@ -126,44 +126,44 @@ def see_that_slots_fit(props: Props) -> None:
         port=int(props.get("port") or 6379),
         credentials=props.get("credentials"),
     )
-    refuse_too_few(place_of(props), declared, engine(), patience_s=WRITE_PATIENCE_S)
+    refuse_too_few(place_of(props), spec, engine(), patience_s=WRITE_PATIENCE_S)
 
 
 def move_roles_away(props: Props) -> None:
-    """Moves the primaries' roles off members that are to go; of Sentinels, those that go are released."""
-    if props.get("paused"):  # `replicas` can't change with it: beyond them are only shards that are to be deleted.
+    """Switch over from primaries that a scale-in removes, and deregister the Sentinels that it removes."""
+    if props.get("paused"):  # `replicas` cannot change in a pause; surplus members belong to shards being deleted.
         return
-    place, declared = place_of(props), _retreating(props)
-    goes = props.get("replicas") is not None and scale_in.members_that_go(
-        place, declared.replicas, patience_s=WRITE_PATIENCE_S
+    place, spec = place_of(props), _replica_scale_in(props)
+    removed = props.get("replicas") is not None and scale_in.members_that_go(
+        place, spec.replicas, patience_s=WRITE_PATIENCE_S
     )
     if not is_dataset(props):
-        if goes:
-            scale_in.retreat(place, declared, engine(), engine().progress)
+        if removed:
+            scale_in.retreat(place, spec, engine(), engine().progress)
         return
-    from valkeyctl.operations.replication import scale_in as replication_scale_in  # noqa: PLC0415 - as above
+    from valkeyctl.operations.replication import scale_in as replication_scale_in  # noqa: PLC0415
 
-    if goes:
-        replication_scale_in.retreat(place, declared, engine(), engine().progress)
+    if removed:
+        replication_scale_in.retreat(place, spec, engine(), engine().progress)
     if (watch := sentinels_of(props)) is not None:
-        replication_scale_in.release_sentinels(watch, place, declared, engine(), engine().progress)
+        replication_scale_in.release_sentinels(watch, place, spec, engine(), engine().progress)
 
 
-def _retreating(props: Props) -> ReplicaScaleIn:
+def _replica_scale_in(props: Props) -> ReplicaScaleIn:
     return ReplicaScaleIn(int(props.get("replicas") or 0), int(props.get("port") or 6379), props.get("credentials"))
 
 
 def pause_or_wake(props: Props) -> None:
-    """Brings all members to rest that are to stop, or sees to it that they may come back."""
-    declared = Pausing(
+    """Prepare the members to stop without losing writes if `paused` is set, and otherwise to resume. Idempotent."""
+    spec = Pausing(
         settings=settings_of(props),
         port=int(props.get("port") or 6379),
         credentials=props.get("credentials"),
         shards=shards_of(props),
     )
-    do = pause if props.get("paused") else wake
+    action = pause if props.get("paused") else wake
     if props.get("paused") and is_dataset(props):
-        from valkeyctl.operations.replication import scale_in as replication_scale_in  # noqa: PLC0415 - as above
+        from valkeyctl.operations.replication import scale_in as replication_scale_in  # noqa: PLC0415
 
-        do = replication_scale_in.pause
-    do(place_of(props), declared, engine(), engine().progress)
+        action = replication_scale_in.pause
+    action(place_of(props), spec, engine(), engine().progress)

@@ -12,10 +12,10 @@ from valkeyctl.operations.preflight.immutable import ChangeRefused
 from valkeyctl.operations.props import CONNECTION_KEYS, Place, Props, is_unknown, place_of
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The ways to Kubernetes that one run of Pulumi knows: context, kubeconfig and transport of what the program declares.
+# Connections (context, kubeconfig and transport) that the current Pulumi run declares.
 #
-# One process serves a run from the refresh to the last deletion, and a deletion gets the outputs of the run before: its
-# credentials may have run out since.
+# A delete receives the outputs of the previous run, whose credentials may have expired. One provider process serves the
+# whole run, so it can substitute a current connection.
 
 UNAUTHORIZED = 401
 
@@ -23,42 +23,43 @@ Way = tuple[Any, ...]
 
 
 class KnownConnections:
-    """Those of one run, in the order in which they were declared."""
+    """The connections that the program has declared in this run, in order."""
 
     def __init__(self) -> None:
         self._declared: dict[Way, None] = {}
-        self._followed_by: dict[Way, Way] = {}
+        self._successors: dict[Way, Way] = {}
 
     def declares(self, olds: Props, news: Props) -> None:
-        """The program declares a resource with this way to Kubernetes."""
+        """Record the connection in `news`, and that it supersedes the one in `olds`. Ignores unknown values."""
         way = way_of(news)
         if not is_unknown(way):
             self._declared[way] = None
             if olds:
-                self._followed_by[way_of(olds)] = way
+                self._successors[way_of(olds)] = way
 
     def with_newest(self, props: dict[str, Any]) -> dict[str, Any]:
-        """The props of what is to be deleted, with the way that this run has to the same API server.
+        """Return the props of a resource to delete, with a current connection if its own no longer works.
 
-        Only where their own is of no use any more: a token that has run out, a context that was renamed. Who deploys
-        the others may have no right to delete this.
+        That happens when a token expires or a context is renamed. The substitute is the connection that superseded it,
+        or else the latest one to the same API server. A working connection is kept, because the credentials of other
+        resources may not be authorized for this delete.
         """
         own, known = way_of(props), list(self._declared)
-        if not known or own in known or not _is_shut_out(own):
+        if not known or own in known or not _credentials_rejected(own):
             return props
-        way = self._followed_by.get(own)
-        if way is None and (server := server_of(own)):
-            way = next((one for one in reversed(known) if server_of(one) == server), None)
-        return props if way is None else {**props, **dict(zip(CONNECTION_KEYS, way, strict=True))}
+        replacement = self._successors.get(own)
+        if replacement is None and (server := server_of(own)):
+            replacement = next((candidate for candidate in reversed(known) if server_of(candidate) == server), None)
+        return props if replacement is None else {**props, **dict(zip(CONNECTION_KEYS, replacement, strict=True))}
 
 
 def way_of(props: Props) -> Way:
-    """The way that the props of a resource name."""
+    """Return the connection in `props` as a hashable tuple of the values of `CONNECTION_KEYS`."""
     return tuple(props.get(key) or None for key in CONNECTION_KEYS)
 
 
 def server_of(way: Way) -> str:
-    """The address of the API server; "" where the way leads nowhere any more."""
+    """Return the address of the connection's API server, or "" if the connection cannot be resolved."""
     from valkeyctl.operations.session import api_of  # noqa: PLC0415
 
     with suppress(ValkeyctlError):
@@ -66,15 +67,15 @@ def server_of(way: Way) -> str:
     return ""
 
 
-def _is_shut_out(way: Way) -> bool:
-    """Whether the API server doesn't take the credentials any more, whatever they were good for."""
+def _credentials_rejected(way: Way) -> bool:
+    """Return whether the connection is unusable: the API server returns 401, or a non-API error occurs."""
     from valkeyctl.operations.session import api_of  # noqa: PLC0415
 
     try:
         api_of(_place(way)).get("/version")
     except ApiError as error:
         return error.status == UNAUTHORIZED
-    except ValkeyctlError:  # such as a plugin that gives none any more
+    except ValkeyctlError:  # For example, a credential plugin has failed.
         return True
     return False
 
@@ -189,15 +190,15 @@ def _identity(kind: str, urn: str, props: Props) -> _Identity:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What becomes of objects whose Kubernetes provider is the program's own, when that reaches the cluster otherwise.
+# Guard against the replacement of a Kubernetes provider that the program passes in.
 
 
 def refuse_replaced_provider(olds: Props, news: Props) -> None:
-    """Refuses another provider that Pulumi takes for another cluster, and in a preview another address or CA for which
-    it would replace the provider.
+    """Raise ChangeRefused if Pulumi would treat the Kubernetes provider as pointing to another cluster.
 
-    With the provider it replaces all that was made through it: a creation takes up each object as it is, and then the
-    former one is deleted by the same name. Errors: ChangeRefused.
+    That is the case for a new `cluster_identifier`, and in a preview for a new address or CA that replaces the
+    provider. Pulumi would then replace all of the provider's resources: each create adopts the existing object, and the
+    following delete removes that same object by name.
     """
     had, has = olds.get("cluster_identifier"), news.get("cluster_identifier")
     if had and has and not is_unknown(has) and had != has:
@@ -207,7 +208,7 @@ def refuse_replaced_provider(olds: Props, news: Props) -> None:
             where=str(news.get("instance") or ""),
             remedy=f"Give the provider `cluster_identifier={had!r}`.",
         )
-    # Only what a preview doesn't know is still to be made. Later nobody can tell whether this run replaced it.
+    # A provider ID that is unknown in a preview reveals the replacement. After the preview it cannot be detected.
     if not is_unknown(news.get("provider_id")) or is_unknown([news.get("kubeconfig"), news.get("context")]):
         return
     before, after = _cluster(olds), _cluster(news)
@@ -223,7 +224,10 @@ def refuse_replaced_provider(olds: Props, news: Props) -> None:
 
 
 def _cluster(props: Props) -> Mapping[str, Any] | None:
-    """The entry of the cluster in the given kubeconfig; None with the ambient one, which a provider doesn't compare."""
+    """Return the cluster entry of an explicit kubeconfig, or None if it is invalid.
+
+    Also return None for the default kubeconfig, which the Kubernetes provider does not compare.
+    """
     from valkeyctl.kube.errors import KubeconfigError  # noqa: PLC0415
     from valkeyctl.kube.kubeconfig import resolve  # noqa: PLC0415
 

@@ -12,7 +12,7 @@ from valkeyctl.operations.props import CONNECTION_KEYS, changed, is_unknown
 from valkeyctl.providers.base import Connection, Props, Provider, options
 from valkeyctl.providers.pulumi_compat import engine
 
-#: What a change of is an update that has something to do.
+#: Inputs whose change requires an update.
 DECLARED_KEYS = (
     "owner",
     "namespace",
@@ -28,12 +28,12 @@ DECLARED_KEYS = (
 
 
 class SentinelMonitorProvider(Provider):
-    """Pickled by reference into Pulumi's state: the path of this class may never change."""
+    """The provider of SentinelMonitor. Pulumi pickles it by reference, so its import path must not change."""
 
     one_per_instance = True
 
     def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
-        """Compares what is declared, and looks at the Pods: one of a former template is an update."""
+        """Report a change if an input changed or a Pod is outdated, and log the planned steps."""
         from valkeyctl.operations.sentinel_rollout import to_do  # noqa: PLC0415
 
         replaces = changed(olds, news, ("namespace", "set_name"))
@@ -46,11 +46,14 @@ class SentinelMonitorProvider(Provider):
         return dynamic.DiffResult(changes=differs or bool(lines), replaces=replaces)
 
     def create_it(self, props: Props) -> dynamic.CreateResult:
-        """Waits until every Sentinel answers."""
+        """Wait until every Sentinel responds and runs the current template; see `update_it`."""
         return dynamic.CreateResult(f"{props['namespace']}/{props['set_name']}", self.update_it({}, props))
 
     def update_it(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
-        """Replaces the Pods of a former template, one at a time, each while the others have a quorum of all names."""
+        """Replace outdated Pods one at a time, each while the others have a quorum for every monitored name.
+
+        Idempotent and resumable. Raises Blocked, DeadlineExceeded, Interrupted, SecretMissing, or API errors.
+        """
         from valkeyctl.operations.sentinel_rollout import roll  # noqa: PLC0415
 
         roll(news, engine(), engine().progress)
@@ -58,8 +61,9 @@ class SentinelMonitorProvider(Provider):
 
 
 class SentinelMonitor(dynamic.Resource, module="valkey", name="SentinelMonitor"):
-    """One a set of Sentinels; depends on its StatefulSet. A `PrimaryAssignment` that is monitored by the set depends on
-    it.
+    """The readiness and rolling update of a set of Sentinels. Each set has one, which depends on its StatefulSet.
+
+    The `PrimaryAssignment` of an instance that the set monitors depends on this resource.
     """
 
     def __init__(
@@ -78,9 +82,14 @@ class SentinelMonitor(dynamic.Resource, module="valkey", name="SentinelMonitor")
         paused: pulumi.Input[bool] = False,
         opts: pulumi.ResourceOptions | None = None,
     ) -> None:
-        """`set_name`: the StatefulSet, whose update strategy is OnDelete. `credentials`, `{"user", "secretName",
-        "key"}`: how to sign in at the Sentinels. `workload_revision`: any string that changes when the Pod template
-        does. `paused`: no Pod is to run, and nothing is waited for.
+        """Declare the desired state of the Sentinel Pods.
+
+        Args:
+            set_name: Name of the StatefulSet, whose update strategy must be `OnDelete`.
+            credentials: `{"user", "secretName", "key"}` to authenticate to the Sentinels.
+            timeout_s: Time limit in seconds for one `pulumi up` of the set.
+            workload_revision: Any string that changes when the Pod template does.
+            paused: Whether the set is scaled to zero, in which case nothing is awaited.
         """
         props: dict[str, Any] = {
             **connection.props(),

@@ -14,24 +14,24 @@ from valkeyctl.providers.pulumi_compat import engine
 
 
 class ShardGuardProvider(Provider):
-    """Pickled by reference into Pulumi's state: the path of this class may never change."""
+    """The provider of ShardGuard. Pulumi pickles it by reference, so its import path must not change."""
 
     def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
-        """A guard of the same shard is only told anew how to look at it."""
+        """Replace the guard if it is for another shard. Update it if the credentials or the connection changed."""
         replaces = changed(olds, news, ("namespace", "instance", "shard"))
         differs = changed(olds, news, ("credentials", *CONNECTION_KEYS))
         return dynamic.DiffResult(changes=bool(replaces or differs), replaces=replaces)
 
     def create_it(self, props: Props) -> dynamic.CreateResult:
-        """Writes nothing: a guard only refuses to go."""
+        """Record the inputs. The guard creates no Kubernetes object."""
         return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}/s{int(props['shard'])}", dict(props))
 
     def update_it(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
-        """Remembers the new inputs."""
+        """Record the new inputs."""
         return dict(news)
 
     def delete_it(self, props: Props) -> None:
-        """Lets the shard go, or refuses. Errors: ShardStillNeeded."""
+        """Return if the shard can be deleted safely, and otherwise raise ShardStillNeeded. Read-only."""
         from valkeyctl.operations.scale_in import require_release  # noqa: PLC0415
 
         credentials = props.get("credentials")
@@ -39,11 +39,10 @@ class ShardGuardProvider(Provider):
 
 
 class ShardGuard(dynamic.Resource, module="valkey", name="ShardGuard"):
-    """Depends on the StatefulSet of one shard, so it is deleted before that is.
+    """A deletion guard for one shard. It depends on the shard's StatefulSet, so Pulumi must delete it first.
 
-    Its deletion is refused while the shard owns slots, is being given some or holds keys, or while that cannot be told,
-    unless the whole instance is being destroyed (which the topology resource, deleted first, has written into the
-    status ConfigMap).
+    Its deletion fails while the shard owns or imports slots or holds keys, or while that cannot be determined. The
+    exception is a destroy of the whole instance, which `SlotAssignment` has recorded in the status ConfigMap by then.
     """
 
     def __init__(
@@ -57,7 +56,7 @@ class ShardGuard(dynamic.Resource, module="valkey", name="ShardGuard"):
         credentials: Mapping[str, pulumi.Input[str] | None] | None = None,
         opts: pulumi.ResourceOptions | None = None,
     ) -> None:
-        """`credentials`: `{"user": None | …, "secretName": …, "key": …}`; None where the server needs none."""
+        """Declare the guard. `credentials` is `{"user", "secretName", "key"}`, or None if the servers need no AUTH."""
         props: dict[str, Any] = {
             **connection.props(),
             "namespace": namespace,

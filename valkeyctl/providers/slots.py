@@ -31,12 +31,12 @@ if TYPE_CHECKING:
 
 
 class SlotAssignmentProvider(Provider):
-    """Pickled by reference into Pulumi's state: the path of this class may never change."""
+    """The provider of SlotAssignment. Pulumi pickles it by reference, so its import path must not change."""
 
     one_per_instance = True
 
     def check_it(self, olds: Props, news: Props) -> Props:
-        """Fills in the planned layout, so that preview shows it."""
+        """Add the planned slot layout to the inputs, so that the preview shows it."""
         from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
         from valkeyctl.kube.status import read_status  # noqa: PLC0415
         from valkeyctl.operations.session import api_of  # noqa: PLC0415
@@ -44,89 +44,92 @@ class SlotAssignmentProvider(Provider):
         live = None
         place = place_of(news)
         if not olds.get("layout") and not is_unknown([place.namespace, place.context, place.kubeconfig]):
-            # That an unreachable API server ends the preview is for Preflight to say, once.
+            # Preflight reports an unreachable API server, so that the error appears only once.
             with contextlib.suppress(ValkeyctlError):
                 live = read_status(api_of(place), place.namespace, place.instance)
         return planned_inputs(olds, news, live)
 
     def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
-        """Compares what is declared, then looks at Valkey itself, which may be in another state all the same."""
+        """Report a change if an input changed or the cluster has drifted, and log the planned steps."""
         replaces = changed(olds, news, ("namespace", "instance"))
         if replaces or is_unknown([news.get(key) for key in DECLARED_KEYS]):
             return dynamic.DiffResult(changes=True, replaces=replaces)
-        declared = changed(olds, news, DECLARED_KEYS)
+        changed_keys = changed(olds, news, DECLARED_KEYS)
         for line in foretell_settings(olds, news):
             engine().to_do(line)
         before, planned, formed = _as_planned(olds), _as_planned(news), _was_ready(olds)
-        moving, more_memory = planned_moves(before, news) if declared else EMPTY, has_more_memory(before, news)
-        consent = bool(news.get("allow_data_loss"))
-        if changed(olds, news, ROLLING_KEYS) or not declared or consent:
-            known = {} if declared else olds
-            seen = _look(planned, known, formed=formed, moving=moving, more_memory=more_memory)
+        moving, more_memory = planned_moves(before, news) if changed_keys else EMPTY, has_more_memory(before, news)
+        allow_data_loss = bool(news.get("allow_data_loss"))
+        if changed(olds, news, ROLLING_KEYS) or not changed_keys or allow_data_loss:
+            known = {} if changed_keys else olds
+            observed = _observe(planned, known, formed=formed, moving=moving, more_memory=more_memory)
         elif moving:
-            seen = _look(planned, {}, formed=formed, moving=moving, more_memory=more_memory, briefly=True)
+            observed = _observe(planned, {}, formed=formed, moving=moving, more_memory=more_memory, briefly=True)
         else:
             return dynamic.DiffResult(changes=True, replaces=replaces)
-        if seen.problem:
-            engine().progress(seen.problem)  # Preflight says it for good, where it matters
+        if observed.problem:
+            engine().progress(observed.problem)  # Only as progress: Preflight reports it where it matters.
         if moving:
-            moves = told_moves(before, news, seen.weight, done=seen.moved)
+            moves = told_moves(before, news, observed.weight, done=observed.moved)
         else:
-            moves = told_strays(seen.weight) if seen.weight is not None else ""
+            moves = told_strays(observed.weight) if observed.weight is not None else ""
         slots = (moves,) if moves else ()
-        if loss := seen.loss(consent=consent):
+        if loss := observed.loss(consent=allow_data_loss):
             engine().to_do(loss, warn=True)
-        # Of what is about to change, what Valkey lacks now tells nothing.
-        todo = () if declared else seen.steps
-        for line in (*todo, *seen.rolling, *slots) if seen.slots_last else (*slots, *todo, *seen.rolling):
+        # The observed repair steps are irrelevant if the spec is about to change.
+        todo = () if changed_keys else observed.steps
+        for line in (*todo, *observed.rolling, *slots) if observed.slots_last else (*slots, *todo, *observed.rolling):
             engine().to_do(line)
-        if moving and (full := told_room(seen.crowded)):
-            engine().warn(full)
-        if not seen.told_to_agents and not seen.problem and not declared:
+        if moving and (capacity_warning := told_room(observed.crowded)):
+            engine().warn(capacity_warning)
+        if not observed.told_to_agents and not observed.problem and not changed_keys:
             engine().to_do("tell the Pods' agents what is declared")
-        return dynamic.DiffResult(changes=bool(declared) or not seen.needs_nothing(olds), replaces=replaces)
+        return dynamic.DiffResult(changes=bool(changed_keys) or not observed.needs_nothing(olds), replaces=replaces)
 
     def create_it(self, props: Props) -> dynamic.CreateResult:
-        """Forms the cluster; one that is right already is adopted as it is, a half made one completed."""
-        return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", _converged(props))
+        """Reconcile the cluster. Idempotent: it adopts an existing cluster, and completes a partly formed one."""
+        return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", _reconcile(props))
 
     def read_it(self, id_: str, props: Props) -> dynamic.ReadResult:
-        """What Valkey says of itself; phase Unreachable where nobody can be asked, under the same id."""
+        """Return the observed state. If no node responds, keep the resource with the phase Unreachable."""
         planned = _as_planned(props)
-        seen = _look(planned, props, formed=_was_ready(props))
+        observed = _observe(planned, props, formed=_was_ready(props))
         kept = {_PLANNED: planned["layout"]} if _was_ready(props) else {}
-        return dynamic.ReadResult(id_, {**props, **kept, **seen.outputs})
+        return dynamic.ReadResult(id_, {**props, **kept, **observed.outputs})
 
     def update_it(self, olds: Props, news: Props) -> Props:
-        """As create, with what was last known where nothing new is told."""
-        return {**{key: olds[key] for key in _KEPT if key in olds}, **_converged(news, olds)}
+        """Reconcile the cluster, keeping the last known server version if none is reported."""
+        return {**{key: olds[key] for key in _RETAINED_OUTPUTS if key in olds}, **_reconcile(news, olds)}
 
     def delete_it(self, props: Props) -> None:
-        """Says that the whole instance goes, if it is this stack's still. Needs the API server, and not Valkey."""
+        """Mark the instance as being deleted, which releases its shard guards. Requires only the API server.
+
+        Raises ChangeRefused if another stack now owns the instance.
+        """
         from valkeyctl.operations.teardown import say_it_goes  # noqa: PLC0415
 
         say_it_goes(place_of(props), requested_urn())
 
 
-#: Outputs that an update keeps where it has nothing to say of them.
-_KEPT = ("server_version",)
+#: Outputs that keep their previous value if an update does not report one.
+_RETAINED_OUTPUTS = ("server_version",)
 
 
-#: Output that keeps the planned layout, where the output `layout` tells the real one.
+#: Output that holds the planned layout, because the output `layout` holds the observed one.
 _PLANNED = "planned_layout"
 
 
 def _as_planned(props: Props) -> Props:
-    """Outputs as they were declared: in them `layout` is what Valkey has. A refresh compares outputs, too."""
+    """Return `props` with the planned layout in place of the observed one, so that outputs compare with inputs."""
     return {**props, "layout": props.get(_PLANNED) or props.get("layout")}
 
 
 def _was_ready(outputs: Props) -> bool:
-    """Whether the instance was Ready once, by this state: only then is the planned layout among its outputs."""
+    """Return whether the instance has been Ready. Only then do the outputs include the planned layout."""
     return bool(outputs.get(_PLANNED))
 
 
-def _look(
+def _observe(
     planned: Props,
     known: Props,
     *,
@@ -135,7 +138,7 @@ def _look(
     more_memory: bool = False,
     briefly: bool = False,
 ) -> Seen:
-    """`known`: the outputs that the instance is to be as good as, where it is declared as before; see `settled`."""
+    """Observe the cluster. If the outputs in `known` are Ready but the cluster is not, retry once; see `settled`."""
     from valkeyctl.operations.drift import look, look_briefly, settled  # noqa: PLC0415
     from valkeyctl.operations.paused import look_paused  # noqa: PLC0415
 
@@ -145,11 +148,11 @@ def _look(
     if briefly and moving:
         return look_briefly(declaration, formed=formed, moving=moving)
     revision = str(planned.get("workload_revision") or "")
-    whole = partial(look, declaration, formed=formed, revision=revision, moving=moving)
-    return settled(lambda timeout_s: whole(timeout_s=timeout_s), known)
+    observe_fully = partial(look, declaration, formed=formed, revision=revision, moving=moving)
+    return settled(lambda timeout_s: observe_fully(timeout_s=timeout_s), known)
 
 
-def _converged(props: Props, olds: Props | None = None) -> Props:
+def _reconcile(props: Props, olds: Props | None = None) -> Props:
     from valkeyctl.operations.paused import run_paused  # noqa: PLC0415
     from valkeyctl.operations.update import run  # noqa: PLC0415
 
@@ -161,15 +164,15 @@ def _converged(props: Props, olds: Props | None = None) -> Props:
         more_memory=has_more_memory(before, props),
     )
     if declaration.paused:
-        resting = run_paused(declaration, engine(), engine().progress, formed=formed)
-        # One that was made paused has nothing that a later `up` would have to find again.
-        return {**props, **({_PLANNED: props["layout"]} if resting.formed else {}), **resting.outputs}
-    found = run(declaration, engine(), engine().progress, formed=formed)
-    return {**props, _PLANNED: props["layout"], **found}
+        paused_result = run_paused(declaration, engine(), engine().progress, formed=formed)
+        # An instance that was created paused has never been Ready, so it records no planned layout.
+        return {**props, **({_PLANNED: props["layout"]} if paused_result.formed else {}), **paused_result.outputs}
+    outputs = run(declaration, engine(), engine().progress, formed=formed)
+    return {**props, _PLANNED: props["layout"], **outputs}
 
 
 class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
-    """One permanent resource an instance; depends on all its StatefulSets and guards."""
+    """The membership, slots and roles of a cluster. Each cluster has one, which depends on all its shards."""
 
     phase: pulumi.Output[str]
     conditions: pulumi.Output[list[dict[str, str]]]
@@ -209,25 +212,35 @@ class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
         paused: pulumi.Input[bool] = False,
         opts: pulumi.ResourceOptions | None = None,
     ) -> None:
-        """`slots`: an explicit layout by shard number, `{"0": "0-5460", …}`, covering 0..16383 once; None lets the
-        fewest slots move. `workload_revision`: any string that changes when the Pod templates do. `timeout_s`: deadline
-        of one `up` for this instance, put off while slots move (ADR 0003); Pulumi's custom timeouts do not reach a
-        dynamic provider. `allow_data_loss`: a person's consent to give the slots of a shard whose every copy is gone to
-        empty servers. `node_timeout_ms`: the `cluster-node-timeout` that the servers are configured with; with it, a
-        new cluster serves as soon as it is formed (ADR 0009), and a value that differs on a running server is set
-        back. `persistent`: the Pods have volumes, so that empty disks on all of them are a loss of data.
-        `takeover_after_s`: when a majority of the primaries is gone, or silent for so long, the best copies take over
-        without an election; None: never.
-        `heal`: whether the Pods' agents bring the instance back to what is declared between two runs.
-        `migration`: how slots are moved, `{"max_parallel": …, "method": "auto" | "atomic" | "keys", "pipeline": …}`.
-        `settings`: the server's settings as previews show them, `{"live": {name: value}, "restart": …}`; the live ones,
-        which the Pods' agents apply, are verified on every member at the end. No secret may be among them.
-        `version`: the server's, "9.1.2"; None where the image tells none. `primary_ordinals`: the members that are
-        to have their shards' primary roles, shard → ordinal, `{"0": 1}`; others stay where they are.
-        `spread_primaries`: of those others, roles move so that no zone and no node has more primaries than it must, and
-        with `prefer_ordinal_zero` to the ordinal 0 where the spread is as good; without the former, that does nothing.
-        `parallel_shards`: in how many shards at a time Pods of a former template are replaced. `paused`: no Pod is to
-        run; it returns when the last one has gone, and shards, replicas, slots and version stay as they were.
+        """Declare the desired state of the cluster.
+
+        Args:
+            owner: Owner annotation of the instance's objects.
+            replicas: Number of replicas per primary.
+            slots: Explicit layout by shard number, `{"0": "0-5460", …}`, that covers 0 to 16383 exactly once. None
+                balances the slots with the fewest moves.
+            credentials: `{"user", "secretName", "key"}` to authenticate to the servers, and "tls" with the name of the
+                certificate Secret if TLS is enabled.
+            timeout_s: Time limit in seconds for one `pulumi up` of the instance, extended while slots migrate (ADR
+                0003). Pulumi's custom timeouts do not reach a dynamic provider.
+            allow_data_loss: Permits assigning the slots of a shard that has lost every copy to empty nodes.
+            node_timeout_ms: The configured `cluster-node-timeout`. If given, a new cluster serves as soon as it is
+                formed (ADR 0009), and a different value on a running server is reverted.
+            persistent: Whether the servers keep their data on volumes. If so, all volumes being empty is data loss.
+            takeover_after_s: Seconds for which a majority of the primaries must be unreachable before the best replicas
+                take over without an election. None disables takeover.
+            heal: Whether the agents reconcile the instance between Pulumi runs.
+            migration: `{"max_parallel": …, "method": "auto" | "atomic" | "keys", "pipeline": …}`.
+            settings: `{"live": {name: value}, "restart": {…}}`. Previews show them, so they must contain no secret. The
+                agents apply the live ones, and this resource verifies them on every member at the end.
+            workload_revision: Any string that changes when the Pod templates do.
+            version: Server version, such as "9.1.2", or None if the image tag has none.
+            primary_ordinals: Map from shard to the ordinal of its desired primary, such as `{"0": 1}`.
+            spread_primaries: Whether to spread the primaries of the other shards across zones and Kubernetes nodes.
+            prefer_ordinal_zero: Whether ordinal 0 breaks ties in that spread. No effect without `spread_primaries`.
+            parallel_shards: Number of shards whose outdated Pods are replaced at a time.
+            paused: Whether all Pods are stopped. The update completes when the last Pod is gone. Shards, replicas,
+                slots and version cannot change while paused.
         """
         props: dict[str, Any] = {
             **connection.props(),
@@ -254,7 +267,7 @@ class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
             "prefer_ordinal_zero": prefer_ordinal_zero,
             "parallel_shards": parallel_shards,
             "paused": paused,
-            # Outputs: named here so that the resource has attributes for them; `check` fills the layout.
+            # Pulumi creates output attributes only for the properties that are listed here. `check` fills in `layout`.
             "layout": None,
             "phase": None,
             "conditions": None,
