@@ -35,13 +35,13 @@ from valkeyctl.kube.kubeconfig import Credential, Target, credentials_of, resolv
 from valkeyctl.kube.labels import MANAGER
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The connections to one API server: TLS, proxy, pool, and the memory of its silence.
+# Connections to one API server: TLS, proxy, connection pool and fail-fast state.
 
 SILENCE_KEPT_S = 3.0
 
 
 class Link:
-    """What the requests to one server share: credentials, connections, and the memory of its silence."""
+    """The state shared by all requests to one API server: credentials, connection pool and fail-fast state."""
 
     def __init__(self, target: Target) -> None:
         self.credentials = credentials_of(target)
@@ -50,11 +50,11 @@ class Link:
         self._pool: urllib3.PoolManager | None = None
         self._tls: ssl.SSLContext | None = None
         self._certificate: str | None = None
-        self._silent_until = float("-inf")
-        self._silence = ""
+        self._unreachable_until = float("-inf")
+        self._unreachable_message = ""
 
     def connections(self, credential: Credential) -> urllib3.PoolManager:
-        """The pool; a new one where the certificate was renewed."""
+        """Return the connection pool. Creates a new one if the client certificate has changed."""
         with self._lock:
             if self._pool is None or self._certificate != credential.cert_pem:
                 self._tls = _tls_context(self._target, credential)
@@ -63,32 +63,32 @@ class Link:
             return self._pool
 
     def tls(self) -> ssl.SSLContext | None:
-        """The TLS settings of the pool."""
+        """Return the pool's TLS context, or None for plain HTTP."""
         self.connections(self.credentials.current())
         return self._tls
 
     def remember_silence(self, text: str) -> None:
-        """Notes that the server did not answer just now."""
-        self._silence, self._silent_until = text, time.monotonic() + SILENCE_KEPT_S
+        """Record that the server is unreachable, so that `refuse_if_silent` raises `text` for `SILENCE_KEPT_S`."""
+        self._unreachable_message, self._unreachable_until = text, time.monotonic() + SILENCE_KEPT_S
 
     def refuse_if_silent(self) -> None:
-        """Raises ApiUnreachable where the server has just been silent."""
-        if time.monotonic() < self._silent_until:
-            raise ApiUnreachable(self._silence)
+        """Raise ApiUnreachable if the server was unreachable within the last `SILENCE_KEPT_S` seconds."""
+        if time.monotonic() < self._unreachable_until:
+            raise ApiUnreachable(self._unreachable_message)
 
 
 def proxy_of(target: Target) -> str | None:
-    """The proxy on the way to a server, as the kubeconfig or the environment names it; None where kubectl uses none."""
+    """Return the proxy URL from the kubeconfig or the environment, or None if kubectl would connect directly."""
     if target.proxy_url:
         return target.proxy_url
     parts = urlsplit(target.server)
-    host, found = parts.hostname or "", getproxies()
-    direct = _needs_no_proxy(host, found.get("no", "").split(",")) or proxy_bypass(host)
-    return None if direct else found.get(parts.scheme)
+    host, proxies = parts.hostname or "", getproxies()
+    direct = _needs_no_proxy(host, proxies.get("no", "").split(",")) or proxy_bypass(host)
+    return None if direct else proxies.get(parts.scheme)
 
 
 def _needs_no_proxy(host: str, listed: Iterable[str]) -> bool:
-    """What Go, and so kubectl, has beside Python's rules: this machine itself, and networks in `NO_PROXY`. Pure."""
+    """Apply the proxy exemptions that Go (and so kubectl) has and Python lacks: loopback and CIDRs in `NO_PROXY`."""
     if host == "localhost":
         return True
     try:
@@ -99,23 +99,23 @@ def _needs_no_proxy(host: str, listed: Iterable[str]) -> bool:
 
 
 def _networks(listed: Iterable[str]) -> Iterator[IPv4Network | IPv6Network]:
-    for one in listed:
-        with contextlib.suppress(ValueError):  # a name
-            yield ip_network(one.strip(), strict=False)
+    for entry in listed:
+        with contextlib.suppress(ValueError):  # Skip host names.
+            yield ip_network(entry.strip(), strict=False)
 
 
 class SteadyContext(ssl.SSLContext):
-    """TLS settings that connections of several threads may share.
+    """An SSLContext that is safe to share between threads under urllib3.
 
-    urllib3 sets the application protocols anew for each connection. OpenSSL frees the former ones then, while another
-    thread may just be copying them into its own connection, whose greeting the server can't decode ("decode error").
-    Here they are set once; to set the same again does nothing.
+    urllib3 sets the ALPN protocols for every connection. OpenSSL then frees the previous list, which another thread may
+    be copying into its own connection. The server rejects the resulting ClientHello with "decode error". This class
+    makes setting the same protocols again a no-op.
     """
 
     _protocols: tuple[str, ...] | None = None
 
     def set_alpn_protocols(self, alpn_protocols: Iterable[str]) -> None:
-        """As the base class, but only where it changes something."""
+        """Set the ALPN protocols, unless they are unchanged."""
         wanted = tuple(alpn_protocols)
         if wanted != self._protocols:
             super().set_alpn_protocols(wanted)
@@ -131,7 +131,7 @@ def _tls_context(target: Target, credential: Credential) -> ssl.SSLContext | Non
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
     elif target.ca_pem:
-        # Only what the kubeconfig names is trusted: no environment variable, no system store widens or replaces it.
+        # Trust only the kubeconfig's CA. Neither environment variables nor the system store may extend or replace it.
         try:
             context.load_verify_locations(cadata=target.ca_pem)
         except ssl.SSLError as error:
@@ -159,9 +159,9 @@ def _pool(target: Target, tls: ssl.SSLContext | None, proxy: str | None) -> urll
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The one way to the API server: JSON in and out, bounded in time, errors translated at this edge.
+# JSON requests to the API server, with timeouts and typed errors.
 #
-# Thin on purpose: the official client costs 0.6 s of import for a dozen requests (ADR 0001).
+# The client is deliberately minimal: importing the official one takes 0.6 s, for about a dozen requests (ADR 0001).
 
 Object = dict[str, Any]
 
@@ -170,9 +170,9 @@ READ_TIMEOUT_S = 10.0
 PAGE = 500
 METADATA_ONLY = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
 _PAUSE_S = 0.25
-_AT_ONCE_S = 1e-3
-#: What to do about an API server's certificate, by what OpenSSL says of it.
-_UNTRUSTED = (
+_NO_RETRY_S = 1e-3
+#: Remedies for a rejected API server certificate, by substring of the OpenSSL error.
+_TLS_REMEDIES = (
     ("has expired", "Renew its certificate, or set this machine's clock, if that is fast."),
     ("not yet valid", "Set this machine's clock, if that is slow: the certificate is new."),
     ("mismatch", "Name a host that is in its certificate as the kubeconfig's server, or as its tls-server-name."),
@@ -184,17 +184,17 @@ _UNTRUSTED = (
 
 
 def connect(kubeconfig: str | None, context: str | None) -> Api:
-    """An `Api` for a kubeconfig (contents, path, or None: ambient) and a context of it. Sends nothing yet."""
+    """Create an `Api` from a kubeconfig (contents, path, or None for the default) and a context. Sends no request."""
     return Api(resolve(kubeconfig or None, context or None))
 
 
 def terminating(item: Object) -> bool:
-    """Whether an object is being deleted: it is still there, for what has to end before it."""
+    """Return whether the object has a `deletionTimestamp`."""
     return bool(item["metadata"].get("deletionTimestamp"))
 
 
 def age_s(at: object) -> float:
-    """How long ago a time of the API server's was; 0 where it tells none."""
+    """Return the seconds elapsed since an API timestamp, or 0 if it is missing or invalid."""
     try:
         return (datetime.datetime.now(tz=datetime.UTC) - datetime.datetime.fromisoformat(str(at))).total_seconds()
     except ValueError:
@@ -202,14 +202,14 @@ def age_s(at: object) -> float:
 
 
 def path_of(api_version: str, plural: str, namespace: str | None = None, name: str | None = None) -> str:
-    """The path of an object, or of a collection where `name` is None."""
+    """Return the API path of an object, or of its collection if `name` is None."""
     root = f"/api/{api_version}" if "/" not in api_version else f"/apis/{api_version}"
     scope = f"/namespaces/{quote(namespace, safe='')}" if namespace else ""
     return f"{root}{scope}/{plural}" + (f"/{quote(name, safe='')}" if name else "")
 
 
 class Stream:
-    """An answer that is read while it comes. `close` may be called from another thread, and ends the reading."""
+    """A streamed response body. Another thread may call `close` to interrupt a read."""
 
     def __init__(self, response: urllib3.BaseHTTPResponse) -> None:
         self._response = response
@@ -218,17 +218,19 @@ class Stream:
         return self._response.stream(1 << 16)
 
     def close(self) -> None:
-        """Ends it. Idempotent, and never raises."""
+        """Shut down the stream. Idempotent, and never raises."""
         with contextlib.suppress(Exception):
             self._response.shutdown()
 
 
 class Api:
-    """Requests to one API server, as one user. Thread-safe; connections are pooled.
+    """A thread-safe client for one API server and one user, with pooled connections.
 
-    `patience_s`: how long an unanswered or busy read is tried again before it counts as an error. Writes are sent once.
-    Without patience, a server that has just been silent is not asked again for a moment: several callers that each
-    waited for their own time-out would add up.
+    A read that raises ApiUnreachable or ApiBusy is retried for `patience_s` seconds. Writes are not retried, except
+    once after a 401 if the credentials can be refreshed. With `patience_s` 0, requests fail immediately for a short
+    time after the server was unreachable, so that the timeouts of consecutive callers do not add up.
+
+    All request methods raise the errors in `kube.errors`.
     """
 
     def __init__(
@@ -237,61 +239,61 @@ class Api:
         self.target = target
         self.patience_s = patience_s
         self._link = link or Link(target)
-        self._answer_s = answer_s
+        self._request_timeout_s = answer_s
 
     def patient(self, patience_s: float) -> Api:
-        """The same connections with another patience."""
-        return Api(self.target, patience_s=patience_s, link=self._link, answer_s=self._answer_s)
+        """Return a client that shares these connections and retries reads for `patience_s` seconds."""
+        return Api(self.target, patience_s=patience_s, link=self._link, answer_s=self._request_timeout_s)
 
     def hasty(self, answer_s: float) -> Api:
-        """The same connections for who can't wait: each request is sent, and has so long to be answered, in seconds."""
-        return Api(self.target, patience_s=_AT_ONCE_S, link=self._link, answer_s=answer_s)
+        """Return a client that shares these connections, never fails fast, and times out after `answer_s` seconds."""
+        return Api(self.target, patience_s=_NO_RETRY_S, link=self._link, answer_s=answer_s)
 
     def __repr__(self) -> str:
         return f"Api({self.target.server}, {self.target.origin})"
 
-    # --- verbs -----------------------------------------------------------------------------------------------------
+    # --- Requests ----------------------------------------------------------------------------------------------------
 
     def get(self, path: str, query: Mapping[str, Any] | None = None) -> Object:
-        """One object. Errors: ApiNotFound where it does not exist, else the tree in errors.py."""
+        """Read one object. Raises ApiNotFound if it does not exist."""
         return self._read("GET", path, query, "application/json")
 
     def find(self, path: str) -> Object | None:
-        """One object, or None where the API server says that there is none."""
+        """Read one object. Returns None if the API server responds with 404."""
         try:
             return self.get(path)
         except ApiNotFound:
             return None
 
     def items(self, path: str, query: Mapping[str, Any] | None = None, *, metadata_only: bool = False) -> list[Object]:
-        """All objects of a collection, page by page. `metadata_only` spares their bodies."""
+        """List all objects of a collection, following pagination. `metadata_only` fetches only their metadata."""
         return list(self._pages(path, query, METADATA_ONLY if metadata_only else "application/json"))
 
     def create(self, path: str, body: Object) -> Object:
-        """Creates an object in a collection. Errors: ApiConflict where it exists."""
+        """Create an object in a collection. Raises ApiConflict if it already exists."""
         return self._send("POST", path, body)
 
     def replace(self, path: str, body: Object) -> Object:
-        """Replaces an object; with `metadata.resourceVersion` only if it did not change. Errors: ApiConflict."""
+        """Replace an object. Raises ApiConflict if `body` has an outdated `metadata.resourceVersion`."""
         return self._send("PUT", path, body)
 
     def merge(self, path: str, patch: Object) -> Object:
-        """Merges a JSON patch (RFC 7396) into an object."""
+        """Apply a JSON merge patch (RFC 7396) to an object."""
         return self._send("PATCH", path, patch, "application/merge-patch+json")
 
     def apply(self, path: str, body: Object, *, manager: str = MANAGER) -> Object:
-        """Makes an object, or brings the one that is there to these fields, by server-side apply. Idempotent.
+        """Create or update an object with server-side apply. Idempotent.
 
-        Who may `create` just this name may do it, unlike `create` here. What the same `manager` declared before, and
-        nobody else does, goes. Errors: ApiConflict where somebody else has written one of the fields since; then
-        nothing is changed.
+        Unlike `create`, this works with an RBAC `create` rule that is restricted by `resourceNames`. Fields that only
+        `manager` owned and that `body` omits are removed. Raises ApiConflict, and changes nothing, if another field
+        manager has changed one of the fields.
         """
         return self._send(
             "PATCH", f"{path}?fieldManager={quote(manager, safe='')}", body, "application/apply-patch+yaml"
         )
 
     def delete(self, path: str, *, uid: str | None = None) -> bool:
-        """Deletes an object, if given only that very one; False where there is none. Idempotent."""
+        """Delete an object, only if it has `uid` when that is given. Returns False if it does not exist. Idempotent."""
         body: Object = {"apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": "Background"}
         try:
             self._send("DELETE", path, {**body, "preconditions": {"uid": uid}} if uid else body)
@@ -301,39 +303,39 @@ class Api:
 
     @contextlib.contextmanager
     def stream(self, path: str, query: Mapping[str, Any], *, silent_s: float) -> Generator[Stream]:
-        """The body of an answer as it comes, over a connection of its own; closed at the end of the context.
+        """Yield the body of a GET response as a stream on a dedicated connection, which is closed after the block.
 
-        Ends after `silent_s` without a byte, as ApiUnreachable. Errors: the tree in errors.py, also in the middle.
+        Raises ApiUnreachable if no data arrives for `silent_s` seconds. Errors can also be raised while reading.
         """
         where = f"{path}?{urlencode(query)}"
-        waits = urllib3.Timeout(connect=CONNECT_TIMEOUT_S, read=silent_s)
-        response = self._exchange("GET", where, None, {"Accept": "application/json"}, streamed=waits)
+        timeout = urllib3.Timeout(connect=CONNECT_TIMEOUT_S, read=silent_s)
+        response = self._exchange("GET", where, None, {"Accept": "application/json"}, streamed=timeout)
         try:
             if response.status == 401:
                 self._link.credentials.renew()
             if response.status >= 400:
-                raise self._refusal("GET", path, response)
+                raise self._response_error("GET", path, response)
             yield Stream(response)
         except urllib3.exceptions.HTTPError as error:
             raise ApiUnreachable(_unreachable(self.target, error)) from error
         finally:
             response.close()
 
-    # --- for the websocket of a port-forward -------------------------------------------------------------------------
+    # --- Connection settings for port-forward WebSockets -------------------------------------------------------------
 
     def authorization(self) -> str | None:
-        """The value of the Authorization header now."""
+        """Return the current value of the Authorization header, if any."""
         return self._link.credentials.current().authorization
 
     def tls(self) -> ssl.SSLContext | None:
-        """The TLS settings of a connection to the API server; None where that is plain HTTP."""
+        """Return the TLS context for connections to the API server, or None for plain HTTP."""
         return self._link.tls()
 
     def proxy(self) -> str | None:
-        """The proxy on the way, as the kubeconfig or the environment names it."""
+        """Return the proxy URL from the kubeconfig or the environment, if any."""
         return proxy_of(self.target)
 
-    # --- within ------------------------------------------------------------------------------------------------------
+    # --- Internals ---------------------------------------------------------------------------------------------------
 
     def _pages(self, path: str, query: Mapping[str, Any] | None, accept: str) -> Iterator[Object]:
         parameters: dict[str, Any] = {"limit": PAGE, **(query or {})}
@@ -364,7 +366,7 @@ class Api:
         if response.status == 401 and self._link.credentials.renew():
             response = self._exchange(method, path, body, headers)
         if response.status >= 400:
-            raise self._refusal(method, path, response)
+            raise self._response_error(method, path, response)
         try:
             return dict(json.loads(response.data or b"{}"))
         except ValueError as error:
@@ -385,15 +387,15 @@ class Api:
         if self.patience_s <= 0:
             self._link.refuse_if_silent()
         credential = self._link.credentials.current()
-        sent = {"User-Agent": "valkeyctl", **headers}
+        request_headers = {"User-Agent": "valkeyctl", **headers}
         if credential.authorization:
-            sent["Authorization"] = credential.authorization
+            request_headers["Authorization"] = credential.authorization
         try:
             return self._link.connections(credential).request(
                 method,
                 self.target.server + path,
                 body=None if body is None else json.dumps(body).encode(),
-                headers=sent,
+                headers=request_headers,
                 timeout=streamed or self._timeout(),
                 preload_content=streamed is None,
                 retries=False,
@@ -401,51 +403,51 @@ class Api:
             )
         except urllib3.exceptions.HTTPError as error:
             text = _unreachable(self.target, error)
-            if self._answer_s is None:  # Who can't wait has not waited long enough to speak for the others.
+            if self._request_timeout_s is None:  # A short timeout does not prove that other requests would fail.
                 self._link.remember_silence(text)
             raise ApiUnreachable(text) from error
 
     def _timeout(self) -> urllib3.Timeout:
-        if self._answer_s is not None:
-            return urllib3.Timeout(total=self._answer_s)
+        if self._request_timeout_s is not None:
+            return urllib3.Timeout(total=self._request_timeout_s)
         return urllib3.Timeout(connect=CONNECT_TIMEOUT_S, read=READ_TIMEOUT_S)
 
-    def _refusal(self, method: str, path: str, response: urllib3.BaseHTTPResponse) -> ApiError:
+    def _response_error(self, method: str, path: str, response: urllib3.BaseHTTPResponse) -> ApiError:
         try:
             status: dict[str, Any] = json.loads(response.data)
         except ValueError:
             status = {}
         reason = str(status.get("reason") or "")
-        told = str(status.get("message") or response.data[:200].decode(errors="replace") or reason)
-        # An eviction that is refused says only here which budget refuses it.
+        message = str(status.get("message") or response.data[:200].decode(errors="replace") or reason)
+        # For a rejected eviction, only the causes name the PodDisruptionBudget.
         causes = (status.get("details") or {}).get("causes") or [] if response.status == 429 else []
-        told += "".join(f" {cause.get('message')}" for cause in causes if cause.get("message"))
+        message += "".join(f" {cause.get('message')}" for cause in causes if cause.get("message"))
         where = f"{method} {path.partition('?')[0]} ({self.target.origin})"
         code = response.status
         if code == 401:
-            text = f"{where}: the API server does not accept the credentials: {told}"
+            text = f"{where}: the API server does not accept the credentials: {message}"
             return ApiForbidden(
-                text, status=code, reason=reason, server_message=told, remedy="Log in again, or mend the user entry."
+                text, status=code, reason=reason, server_message=message, remedy="Log in again, or mend the user entry."
             )
         if code == 403:
             return ApiForbidden(
-                f"{where}: {told}",
+                f"{where}: {message}",
                 status=code,
                 reason=reason,
-                server_message=told,
+                server_message=message,
                 remedy="Grant this right to the user.",
             )
         kinds: dict[int, type[ApiError]] = {404: ApiNotFound, 409: ApiConflict, 400: ApiInvalid, 422: ApiInvalid}
         kind = kinds.get(code, ApiBusy if code == 429 or code >= 500 else ApiError)
-        return kind(f"{where}: {told}", status=code, reason=reason, server_message=told)
+        return kind(f"{where}: {message}", status=code, reason=reason, server_message=message)
 
 
 def _unreachable(target: Target, error: urllib3.exceptions.HTTPError) -> str:
     where = f"the API server at {target.server} ({target.origin})"
     if isinstance(error, urllib3.exceptions.SSLError):
-        todo = next((todo for words, todo in _UNTRUSTED if words in str(error)), "")
-        return f"{where} is not trusted: {error}. {todo}".rstrip()
-    # A refused connection is a kind of timeout to urllib3.
+        remedy = next((remedy for pattern, remedy in _TLS_REMEDIES if pattern in str(error)), "")
+        return f"{where} is not trusted: {error}. {remedy}".rstrip()
+    # In urllib3, NewConnectionError (such as a refused connection) is a subclass of TimeoutError.
     refused = isinstance(error, urllib3.exceptions.NewConnectionError)
     if isinstance(error, urllib3.exceptions.TimeoutError) and not refused:
         within = f"within {CONNECT_TIMEOUT_S:.0f} to {READ_TIMEOUT_S:.0f} s"
@@ -455,29 +457,32 @@ def _unreachable(target: Target, error: urllib3.exceptions.HTTPError) -> str:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Following one named object: told when it changes, over one long request instead of many short ones.
+# A watch on one named object.
 #
-# Kubernetes grants `watch` by name where the request selects that very name, so it needs no `list`. Each request lasts
-# some minutes, ends by itself, and goes on from the last resourceVersion; where the API server no longer has that, it
-# tells the object as it is now.
+# RBAC can grant `watch` on a single name if the request selects that name, so `list` is not needed. Each request ends
+# after a few minutes, and the next one resumes from the last resourceVersion. If that version has expired, the watch
+# restarts with the object's current state.
 
-#: How long one request lasts, in seconds; somewhere between, so that the agents' requests don't come all at once.
+#: The range of a watch request's duration in seconds. Randomized so that agents do not all reconnect at once.
 LASTS_S = (300, 600)
-#: The API server says that it is still there about once a minute.
+#: The read timeout of a watch. The API server sends a bookmark about once a minute.
 SILENT_S = 150.0
-#: The pause after a failure, in seconds: the first, and the longest. It doubles in between.
+#: The initial and maximum delay of the exponential backoff after a failure, in seconds.
 PAUSE_S = (1.0, 30.0)
-#: The pause after the API server refused: only a person changes that.
+#: The delay after a 401 or 403, which usually needs an administrator to fix.
 REFUSED_S = 60.0
 _GONE = 410
 
 
 class Follow:
-    """Follows the object `name` of a collection (a path) until it is stopped. `run` is for a thread of its own.
+    """A reconnecting watch on the object `name` under the API path `collection`. Call `run` in a dedicated thread.
 
-    `seen` is called in that thread with the object as it is at the start and after every change, and with None when it
-    was deleted; the same state may be told twice. `failed` is called with each error that ends a request early, and
-    `well` when a request begins after that.
+    The callbacks run in that thread:
+
+    - `seen` receives the object initially and after every change, and None after a deletion. It may receive the same
+      state twice.
+    - `failed` receives each error that ends a request early.
+    - `well` is called when a request is accepted after a failure.
     """
 
     def __init__(
@@ -493,31 +498,31 @@ class Follow:
         pause_s: tuple[float, float] = PAUSE_S,
     ) -> None:
         self._api, self._collection, self._name = api, collection, name
-        self._seen, self._failed, self._well = seen, failed, well
-        self._lasts_s, self._pause_s = lasts_s, pause_s
+        self._on_change, self._on_error, self._on_recovery = seen, failed, well
+        self._request_duration_s, self._backoff_range_s = lasts_s, pause_s
         self._version = ""
         self._stopped = threading.Event()
         self._stream: Stream | None = None
         self._failures = 0
 
     def run(self) -> None:
-        """Follows until `stop`. Raises only what `seen` raises."""
+        """Watch until `stop` is called. API errors go to `failed`; other exceptions from the callbacks propagate."""
         while not self._stopped.is_set():
-            began_at = time.monotonic()
+            started_at = time.monotonic()
             try:
                 self._request()
             except KubeError as error:
                 if self._stopped.is_set():
                     return
                 self._failures += 1
-                self._failed(error)
-                self._stopped.wait(self._pause(error))
+                self._on_error(error)
+                self._stopped.wait(self._backoff_s(error))
             else:
-                # Something on the way may end each request at once; it is not asked faster for that.
-                self._stopped.wait(max(0.0, began_at + self._pause_s[0] - time.monotonic()))
+                # Limit the request rate in case a proxy closes every request immediately.
+                self._stopped.wait(max(0.0, started_at + self._backoff_range_s[0] - time.monotonic()))
 
     def stop(self) -> None:
-        """Ends `run` soon. From any thread; idempotent."""
+        """Make `run` return soon. Thread-safe and idempotent."""
         self._stopped.set()
         stream = self._stream
         if stream is not None:
@@ -528,50 +533,52 @@ class Follow:
             "watch": "true",
             "fieldSelector": f"metadata.name={self._name}",
             "allowWatchBookmarks": "true",
-            "timeoutSeconds": random.randint(*self._lasts_s),  # noqa: S311 - no secret
+            "timeoutSeconds": random.randint(*self._request_duration_s),  # noqa: S311 - jitter, not cryptography
         }
         if self._version:
             query["resourceVersion"] = self._version
         with self._api.stream(self._collection, query, silent_s=SILENT_S) as stream:
             self._stream = stream
             if self._failures:
-                self._well()
+                self._on_recovery()
             for event in _events(stream):
                 if self._stopped.is_set():
                     return
                 self._failures = 0
-                if not self._take(event):
+                if not self._handle_event(event):
                     return
 
-    def _take(self, event: Object) -> bool:
-        """Whether the request goes on after an event."""
-        kind, found = event.get("type"), event.get("object") or {}
+    def _handle_event(self, event: Object) -> bool:
+        """Handle one watch event, and return whether to keep reading this request."""
+        kind, payload = event.get("type"), event.get("object") or {}
         if kind == "ERROR":
-            # Whatever it is, what is known is not to be relied on any more: the next request tells the object as it is.
+            # After any error, the resourceVersion is unreliable. Without one, the next request sends the current state.
             self._version = ""
-            if int(found.get("code") or 0) == _GONE:
+            if int(payload.get("code") or 0) == _GONE:
                 return False
-            text = f"the watch of {self._name} was ended: {found.get('message') or found.get('reason') or 'no reason'}"
-            raise ApiError(text, status=int(found.get("code") or 0), reason=str(found.get("reason") or ""))
-        self._version = str((found.get("metadata") or {}).get("resourceVersion") or self._version)
+            text = (
+                f"the watch of {self._name} was ended: {payload.get('message') or payload.get('reason') or 'no reason'}"
+            )
+            raise ApiError(text, status=int(payload.get("code") or 0), reason=str(payload.get("reason") or ""))
+        self._version = str((payload.get("metadata") or {}).get("resourceVersion") or self._version)
         if kind in ("ADDED", "MODIFIED"):
-            self._seen(found)
+            self._on_change(payload)
         elif kind == "DELETED":
-            self._seen(None)
+            self._on_change(None)
         return True
 
-    def _pause(self, error: KubeError) -> float:
+    def _backoff_s(self, error: KubeError) -> float:
         if isinstance(error, ApiError) and error.status == _GONE:
             self._version = ""
         if isinstance(error, ApiForbidden):
             return REFUSED_S
-        first, longest = self._pause_s
-        pause: float = min(longest, first * 2 ** min(self._failures - 1, 10))
-        return pause * random.uniform(0.75, 1.25)  # noqa: S311 - no secret
+        first, longest = self._backoff_range_s
+        delay: float = min(longest, first * 2 ** min(self._failures - 1, 10))
+        return delay * random.uniform(0.75, 1.25)  # noqa: S311 - jitter, not cryptography
 
 
 def _events(stream: Stream) -> Iterator[Object]:
-    """The events of a watch: one JSON object a line. Raises ApiUnreachable for what is none."""
+    """Yield the events of a watch, one JSON object per line. Raises ApiUnreachable for invalid JSON."""
     rest = b""
     for chunk in stream:
         *lines, rest = (rest + chunk).split(b"\n")

@@ -14,19 +14,19 @@ from valkeyctl.kube.desired_state import FORMAT, KEY, DeclaredDataset, read_text
 from valkeyctl.kube.errors import ApiConflict, ApiNotFound
 from valkeyctl.kube.labels import CLUSTER, OWNER_ANNOTATION, declared_name, instance_labels
 
-# The declared state of an instance, as `up` left it for the agents: the ConfigMap `<instance>-declared`.
-#
-# Only `up` writes it, under the instance's Lease and before it brings Valkey there, so that an agent that goes on after
-# an `up` was killed goes on towards the same goal. Agents read it before they heal. It holds nothing secret, and no
-# consent that was given for one run (`allowDataLoss`).
+# Only `pulumi up` writes the ConfigMap `<instance>-declared`, while holding the reconcile Lease and before changing
+# Valkey. If `pulumi up` is killed, the agents therefore continue toward the same goal. They read the ConfigMap before
+# they heal. It contains no secrets, and no consent that applies to a single run (`allowDataLoss`).
 
 
 @dataclass(frozen=True)
 class DeclaredState:
-    """What an instance is to be. `spec` as the data plane takes it, but without consent to a loss of data.
+    """The desired state of a cluster.
 
-    `heal`: whether agents may bring it back there by themselves; if not, that is for `up` alone. `paused`: no member is
-    to run, so that there is nothing to heal, also while the last of them are still about to stop.
+    Attributes:
+        spec: The data plane's spec, never with consent to data loss.
+        heal: Agents may restore the desired state by themselves. If false, only `pulumi up` does.
+        paused: No member should run. Agents do not heal, even while the last Pods are still stopping.
     """
 
     owner: str
@@ -37,43 +37,53 @@ class DeclaredState:
 
     @property
     def may_heal(self) -> bool:
-        """Whether agents may do anything about what differs from it."""
+        """Whether agents may correct deviations from this state."""
         return self.heal and not self.paused
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """Every declared member."""
+        """The desired members."""
         return self.spec.members
 
 
 def read_declared(api: Api, namespace: str, instance: str) -> DeclaredState | None:
-    """What is declared; None where nothing is (yet, or any more). Errors: DeclaredUnreadable, those of the API."""
-    known = api.find(path_of("v1", "configmaps", namespace, declared_name(instance)))
-    return None if known is None else parse_declared(known, instance)
+    """Read a cluster's desired state. Returns None if the ConfigMap is missing or empty.
+
+    Raises DeclaredUnreadable for invalid content, and KubeError if the request fails.
+    """
+    config_map = api.find(path_of("v1", "configmaps", namespace, declared_name(instance)))
+    return None if config_map is None else parse_declared(config_map, instance)
 
 
 def write_declared(api: Api, namespace: str, instance: str, state: DeclaredState) -> None:
-    """Says what is declared. Idempotent; to be called by who holds the Lease. Errors: those of the API."""
+    """Write a cluster's desired state. Idempotent.
+
+    The caller must hold the reconcile Lease. Raises KubeError if a request fails.
+    """
     put_declared(api, namespace, instance, state.owner, {KEY: render_declared(state)})
 
 
 def ensure_declared(api: Api, namespace: str, instance: str, owner: str, *, architecture: str = CLUSTER) -> None:
-    """Makes the ConfigMap, empty, where there is none: agents then see that nothing is declared yet. Idempotent."""
+    """Create the ConfigMap if it does not exist. It starts empty, which means no desired state yet. Idempotent."""
     put_declared(api, namespace, instance, owner, {}, architecture=architecture)
 
 
 def remove_declared(api: Api, namespace: str, instance: str, owner: str) -> None:
-    """Takes back what is declared, so that no agent heals what is being destroyed. No-op under another owner."""
+    """Delete the ConfigMap, so that agents do not heal an instance during teardown. No-op if it has another owner."""
     path = path_of("v1", "configmaps", namespace, declared_name(instance))
-    known = api.find(path)
-    if known is not None and (known["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) in (None, "", owner):
-        api.delete(path, uid=str(known["metadata"]["uid"]))
+    config_map = api.find(path)
+    if config_map is not None and (config_map["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) in (
+        None,
+        "",
+        owner,
+    ):
+        api.delete(path, uid=str(config_map["metadata"]["uid"]))
 
 
 def render_declared(state: DeclaredState) -> str:
-    """The text under `declared.json`: equal states give equal texts. Pure."""
+    """Serialize the desired state as the content of `declared.json`. Equal states produce identical text."""
     spec = state.spec
-    told: dict[str, Any] = {
+    document: dict[str, Any] = {
         "format": FORMAT,
         "shards": spec.shards,
         "replicas": spec.replicas,
@@ -87,19 +97,19 @@ def render_declared(state: DeclaredState) -> str:
         "heal": state.heal,
         "paused": state.paused,
     }
-    return json.dumps(told, indent=1, sort_keys=True)
+    return json.dumps(document, indent=1, sort_keys=True)
 
 
 def parse_declared(known: Object, instance: str) -> DeclaredState | None:
-    """What a ConfigMap declares; None where it is still empty. Unknown keys are passed over. Pure.
+    """Parse a cluster's desired-state ConfigMap, ignoring unknown keys. Returns None if it is empty.
 
-    Errors: DeclaredUnreadable.
+    Raises DeclaredUnreadable if the content is invalid.
     """
     return read_text(known, instance, _cluster_state)
 
 
 def _cluster_state(told: Mapping[str, Any], instance: str, owner: str) -> DeclaredState:
-    after = told.get("takeoverAfterSeconds")
+    takeover_after = told.get("takeoverAfterSeconds")
     timeout = told.get("nodeTimeoutMs")
     spec = Spec(
         instance=instance,
@@ -110,7 +120,7 @@ def _cluster_state(told: Mapping[str, Any], instance: str, owner: str) -> Declar
         formed=bool(told.get("formed")),
         node_timeout_ms=None if timeout is None else int(timeout),
         persistent=bool(told.get("persistent")),
-        takeover_after_s=None if after is None else float(after),
+        takeover_after_s=None if takeover_after is None else float(takeover_after),
     )
     return DeclaredState(
         owner,
@@ -124,7 +134,7 @@ def _cluster_state(told: Mapping[str, Any], instance: str, owner: str) -> Declar
 def put_declared(
     api: Api, namespace: str, instance: str, owner: str, data: Mapping[str, str], *, architecture: str = CLUSTER
 ) -> None:
-    """Puts these keys into the ConfigMap, which is made where there is none. Idempotent."""
+    """Merge `data` into the ConfigMap, creating it if necessary. Idempotent."""
     collection = path_of("v1", "configmaps", namespace)
     path = f"{collection}/{declared_name(instance)}"
     metadata: Object = {"labels": instance_labels(instance, architecture), "annotations": {OWNER_ANNOTATION: owner}}
@@ -140,7 +150,10 @@ def put_declared(
 
 
 def write_declared_dataset(api: Api, namespace: str, state: DeclaredDataset) -> None:
-    """Says what is declared. Idempotent; to be called by who holds the Lease. Errors: those of the API."""
+    """Write a replication group's desired state. Idempotent.
+
+    The caller must hold the reconcile Lease. Raises KubeError if a request fails.
+    """
 
     data = {KEY: render_declared_dataset(state)}
     put_declared(api, namespace, state.instance, state.owner, data, architecture=state.architecture)

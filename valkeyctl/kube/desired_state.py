@@ -15,35 +15,36 @@ if TYPE_CHECKING:
     from valkeyctl.kube.client import Api, Object
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The text in the ConfigMap `<instance>-declared`, whatever it declares. Light: agents read it before servers start.
+# The JSON document, for any architecture. Agents read it before their server starts, so imports are kept light.
 
 KEY = "declared.json"
-#: Raised when a reader of an older version would misunderstand what is written.
+#: The format version. Increment it if an older reader would misinterpret the document.
 FORMAT = 1
 
 Read = TypeVar("Read")
 
 
-class DeclaredUnreadable(KubeError):  # noqa: N818 - reads as what happened
-    """The ConfigMap holds something that this version doesn't understand: nobody may act on a guess."""
+class DeclaredUnreadable(KubeError):  # noqa: N818 - named like the other KubeErrors
+    """The ConfigMap's content is invalid or has an unknown format. Callers must not act on a guess."""
 
 
 def read_text(
     known: Mapping[str, Any], instance: str, read: Callable[[Mapping[str, Any], str, str], Read]
 ) -> Read | None:
-    """What `read` makes of the text (told, instance, owner) that a ConfigMap holds; None where it is still empty.
+    """Parse the document in the ConfigMap `known` with `read(document, instance, owner)`.
 
-    Errors: DeclaredUnreadable, also where it is of another format.
+    Returns None if the ConfigMap is still empty. Raises DeclaredUnreadable if the document is invalid or has another
+    format version.
     """
     text = (known.get("data") or {}).get(KEY)
     if not text:
         return None
     owner = str(((known.get("metadata") or {}).get("annotations") or {}).get(OWNER_ANNOTATION) or "")
     try:
-        told = json.loads(text)
-        if told["format"] != FORMAT:
-            raise ValueError(f"it is of format {told['format']}, this version knows {FORMAT}")  # noqa: TRY301
-        return read(told, instance, owner)
+        document = json.loads(text)
+        if document["format"] != FORMAT:
+            raise ValueError(f"it is of format {document['format']}, this version knows {FORMAT}")  # noqa: TRY301
+        return read(document, instance, owner)
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise DeclaredUnreadable(
             f"ConfigMap {declared_name(instance)} is not understood: {type(error).__name__} {error}",
@@ -52,37 +53,38 @@ def read_text(
 
 
 def declared_architecture(known: Mapping[str, Any] | None) -> str:
-    """The architecture that a ConfigMap declares: "" where there is none, or nothing in it that is understood. Pure."""
-    told = _told(known)
-    return "" if told is None else str(told.get("architecture", CLUSTER))
+    """Return the architecture in a desired-state ConfigMap, or "" if the ConfigMap is missing or unreadable."""
+    document = _document(known)
+    return "" if document is None else str(document.get("architecture", CLUSTER))
 
 
 def declared_formed(known: Mapping[str, Any] | None) -> bool:
-    """Whether a ConfigMap says that the instance was Ready before, in a way that is understood. Pure."""
-    return bool((_told(known) or {}).get("formed"))
+    """Return whether a desired-state ConfigMap is readable and records that the instance has been Ready."""
+    return bool((_document(known) or {}).get("formed"))
 
 
-def _told(known: Mapping[str, Any] | None) -> Mapping[str, Any] | None:
+def _document(known: Mapping[str, Any] | None) -> Mapping[str, Any] | None:
     try:
-        told = json.loads(((known or {}).get("data") or {})[KEY])
+        document = json.loads(((known or {}).get("data") or {})[KEY])
     except (KeyError, ValueError, AttributeError):
         return None
-    return cast("Mapping[str, Any]", told) if isinstance(told, dict) else None
+    return cast("Mapping[str, Any]", document) if isinstance(document, dict) else None
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The declared state of a dataset (`replica` or `failover`), in the ConfigMap that a cluster has its own in.
+# The desired state of a replication group (`replica` or `failover`).
 #
-# See `declared`: only `up` writes it, under the Lease and before it acts; agents read it before they heal.
+# As for a cluster (see `desired_cluster_state`), only `pulumi up` writes it, while holding the reconcile Lease and
+# before changing Valkey. Agents read it before they heal.
 
 DATASETS = (REPLICA, FAILOVER)
 
 
 @dataclass(frozen=True)
 class DeclaredSentinels:
-    """The Sentinels that watch a dataset under `name`, and how. `sentinels` are their addresses, in order of ordinals.
+    """The settings of the Sentinels that monitor a replication group under the master name `name`.
 
-    Times in milliseconds.
+    `sentinels` has their addresses, ordered by ordinal.
     """
 
     name: str
@@ -95,11 +97,16 @@ class DeclaredSentinels:
 
 @dataclass(frozen=True)
 class DeclaredDataset:
-    """What a dataset is to be, without consent to a loss of data.
+    """The desired state of a replication group. It never includes `allowDataLoss`.
 
-    `formed`: it was Ready before. `primary` is a person's wish which ordinal is to have the role (None: whoever has
-    it). `automatic_failover_s` is the duration of the Lease by which agents fail over, None where they don't.
-    `sentinels` is None unless Sentinels decide. `heal` and `paused` as for a cluster.
+    Attributes:
+        formed: The group has been Ready before.
+        persistent: The members have volumes.
+        heal: Agents may restore the desired state by themselves.
+        paused: No member should run.
+        primary: The ordinal of the preferred primary, or None to keep the current one.
+        automatic_failover_s: The duration of the primary Lease, or None without Lease failover.
+        sentinels: The Sentinel settings, or None without Sentinel failover.
     """
 
     owner: str
@@ -125,27 +132,30 @@ class DeclaredDataset:
 
     @property
     def may_heal(self) -> bool:
-        """Whether agents may do anything about what differs from it."""
+        """Whether agents may correct deviations from this state."""
         return self.heal and not self.paused
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """Every declared member, by ordinal."""
+        """The desired members, ordered by ordinal."""
         return tuple(Member(0, ordinal) for ordinal in range(self.replicas + 1))
 
 
 def read_declared_dataset(api: Api, namespace: str, instance: str) -> DeclaredDataset | None:
-    """What is declared; None where nothing is (yet, or any more). Errors: DeclaredUnreadable, those of the API."""
-    from valkeyctl.kube.client import path_of  # noqa: PLC0415 - see above
+    """Read a replication group's desired state. Returns None if the ConfigMap is missing or empty.
 
-    known = api.find(path_of("v1", "configmaps", namespace, declared_name(instance)))
-    return None if known is None else parse_declared_dataset(known, instance)
+    Raises DeclaredUnreadable for invalid content, and KubeError if the request fails.
+    """
+    from valkeyctl.kube.client import path_of  # noqa: PLC0415 - keeps this module fast to import
+
+    config_map = api.find(path_of("v1", "configmaps", namespace, declared_name(instance)))
+    return None if config_map is None else parse_declared_dataset(config_map, instance)
 
 
 def render_declared_dataset(state: DeclaredDataset) -> str:
-    """The text under `declared.json`: equal states give equal texts. Pure."""
-    lease_s, watched = state.automatic_failover_s, state.sentinels
-    told: dict[str, Any] = {
+    """Serialize the desired state as the content of `declared.json`. Equal states produce identical text."""
+    lease_s, sentinels = state.automatic_failover_s, state.sentinels
+    document: dict[str, Any] = {
         "format": FORMAT,
         "architecture": state.architecture,
         "replicas": state.replicas,
@@ -157,23 +167,23 @@ def render_declared_dataset(state: DeclaredDataset) -> str:
         "primary": state.primary,
         "automaticFailover": None if lease_s is None else {"leaseDurationSeconds": lease_s},
         "sentinel": None
-        if watched is None
+        if sentinels is None
         else {
-            "name": watched.name,
-            "sentinels": [{"host": at.host, "port": at.port} for at in watched.sentinels],
-            "quorum": watched.quorum,
-            "downAfterMs": watched.down_after_ms,
-            "failoverTimeoutMs": watched.failover_timeout_ms,
-            "parallelSyncs": watched.parallel_syncs,
+            "name": sentinels.name,
+            "sentinels": [{"host": address.host, "port": address.port} for address in sentinels.sentinels],
+            "quorum": sentinels.quorum,
+            "downAfterMs": sentinels.down_after_ms,
+            "failoverTimeoutMs": sentinels.failover_timeout_ms,
+            "parallelSyncs": sentinels.parallel_syncs,
         },
     }
-    return json.dumps(told, indent=1, sort_keys=True)
+    return json.dumps(document, indent=1, sort_keys=True)
 
 
 def parse_declared_dataset(known: Object, instance: str) -> DeclaredDataset | None:
-    """What a ConfigMap declares; None where it is still empty. Unknown keys are passed over. Pure.
+    """Parse a replication group's desired-state ConfigMap, ignoring unknown keys. Returns None if it is empty.
 
-    Errors: DeclaredUnreadable, also for what declares a cluster.
+    Raises DeclaredUnreadable if the content is invalid or describes a cluster.
     """
     return read_text(known, instance, _replication_state)
 
@@ -199,7 +209,7 @@ def _replication_state(told: Mapping[str, Any], instance: str, owner: str) -> De
 def _sentinels(told: Mapping[str, Any]) -> DeclaredSentinels:
     return DeclaredSentinels(
         name=str(told["name"]),
-        sentinels=tuple(Address(str(at["host"]), int(at["port"])) for at in told["sentinels"]),
+        sentinels=tuple(Address(str(address["host"]), int(address["port"])) for address in told["sentinels"]),
         quorum=int(told["quorum"]),
         down_after_ms=int(told["downAfterMs"]),
         failover_timeout_ms=int(told["failoverTimeoutMs"]),

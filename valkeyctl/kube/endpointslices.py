@@ -18,25 +18,23 @@ from valkeyctl.kube.labels import (
     replicas_service_name,
 )
 
-# The EndpointSlices behind a dataset's Services `<instance>-rw` and `<instance>-ro`, written by hand.
-#
-# Those Services have no selector, so that a switch is one atomic write: the old primary's address goes as the new one's
-# comes. `up` makes the slices, and agents do where somebody has deleted them; both write them, each only over what it
-# has read. So a writer that was frozen between reading and writing is refused, and looks again. What it decides by has
-# to be newer than what it read (ADR 0014).
+# The Services have no selector, so a change of primary is one atomic write that replaces the old address with the new
+# one. `pulumi up` creates the slices, and agents recreate them if they are deleted. Both update them conditionally on
+# the resourceVersion. A writer that was suspended between its read and its write therefore gets a conflict and must
+# observe again. The observation behind a write must be newer than the read of the slices (ADR 0014).
 
 GROUP = "discovery.k8s.io/v1"
 SERVICE_LABEL = "kubernetes.io/service-name"
 MANAGED_LABEL = "endpointslice.kubernetes.io/managed-by"
 PORT_NAME = "valkey"
-"""The name of the port, in the Services as here."""
+"""The port name, which must be the same in the Services and the EndpointSlices."""
 
 
 @dataclass(frozen=True)
 class Wanted:
-    """Who is to be behind the Services: `rw` behind that of the primary, `ro` behind that of the replicas.
+    """The desired endpoints of the `-rw` (primary) and `-ro` (replicas) Services.
 
-    None leaves a slice as it is: of whom nothing is known, nothing is said.
+    None means unknown, and leaves that slice unchanged.
     """
 
     rw: tuple[Endpoint, ...] | None = None
@@ -45,89 +43,100 @@ class Wanted:
 
 @dataclass(frozen=True)
 class Slices:
-    """Both slices as they were read. What is written over them is refused where somebody else has written since."""
+    """Both EndpointSlices as they were read. An update based on them fails if another writer came in between."""
 
     rw: Object
     ro: Object
 
     @property
     def version(self) -> str:
-        """Of that of the primary: another one after each write."""
+        """The resourceVersion of the `-rw` slice."""
         return str(self.rw["metadata"]["resourceVersion"])
 
     def lead_to(self, pod: str) -> bool:
-        """Whether writers are led to this Pod alone."""
+        """Return whether this Pod is the only endpoint of the `-rw` slice."""
         return members_in(self.rw) == (pod,)
 
 
 def wanted(primary: Endpoint | None, replicas: Sequence[Endpoint]) -> Wanted:
-    """Who is to be behind them: the one primary; and the replicas in sync, or where there are none the primary. Pure.
+    """Return the desired endpoints: the primary for `-rw`, and the replicas (or else the primary) for `-ro`.
 
-    Without a known primary nothing changes: the one that is there may serve still, and only we not see it.
+    `replicas` are the replicas in sync. If the primary is unknown, both slices are left unchanged, because the current
+    endpoint may still be serving clients although this process cannot reach it.
     """
     if primary is None:
         return Wanted()
-    others = tuple(sorted((one for one in replicas if one.member != primary.member), key=lambda one: one.member))
+    others = tuple(
+        sorted(
+            (replica for replica in replicas if replica.member != primary.member), key=lambda replica: replica.member
+        )
+    )
     return Wanted(rw=(primary,), ro=others or (primary,))
 
 
 def slice_path(namespace: str, name: str | None = None) -> str:
-    """Where a slice is; where they are created without a name."""
+    """Return the API path of an EndpointSlice, or of the collection if `name` is None."""
     return path_of(GROUP, "endpointslices", namespace, name)
 
 
 def ensure_endpoints(
     api: Api, namespace: str, instance: str, owner: str, *, architecture: str, family: str = ""
 ) -> tuple[str, ...]:
-    """Makes both slices, empty, where there are none; the names of those that it made. Idempotent.
+    """Create the missing slices without endpoints, and return their names. Idempotent.
 
-    `family` is that of the Pods' addresses; where it isn't given, it is the Service's, which not everybody may read.
+    `family` is the IP family of the Pods' addresses. By default it is read from the Service, which not every caller has
+    permission to do.
     """
-    made: list[str] = []
+    created: list[str] = []
     for name in (primary_service_name(instance), replicas_service_name(instance)):
         path = slice_path(namespace, name)
         if api.find(path) is not None:
             continue
-        of = family or _family_of(api.find(path_of("v1", "services", namespace, name)) or {})
+        address_type = family or _family_of(api.find(path_of("v1", "services", namespace, name)) or {})
         with suppress(ApiConflict):
-            api.apply(path, new_slice(namespace, instance, name, owner, architecture=architecture, family=of))
-            made.append(name)
-    return tuple(made)
+            api.apply(path, new_slice(namespace, instance, name, owner, architecture=architecture, family=address_type))
+            created.append(name)
+    return tuple(created)
 
 
 def read_endpoints(api: Api, namespace: str, instance: str) -> Slices:
-    """Both slices. Errors: ApiNotFound where there is none (see `ensure_endpoints`); those of the API."""
-    # Written last, read first: where writers are led to somebody still, no successor has written this one before.
+    """Read both slices. Raises ApiNotFound if one is missing (see `ensure_endpoints`), or another KubeError."""
+    # Read in the reverse order of writing. If `-rw` still has the old primary, its successor cannot have written `-ro`
+    # before this read.
     ro = api.get(slice_path(namespace, replicas_service_name(instance)))
     return Slices(api.get(slice_path(namespace, primary_service_name(instance))), ro)
 
 
 def write_over(api: Api, known: Slices, what: Wanted) -> tuple[str, ...]:
-    """Writes what differs from what was read, that of the primary first; one line for each slice that was written.
+    """Update the slices that differ from `what`, `-rw` first. Returns a description of each update.
 
-    Errors: ApiConflict where somebody else has written since, so that one has to read and decide again before another
-    try; those of the API.
+    Raises:
+        ApiConflict: A slice has changed since `known` was read. The caller must read and decide again before retrying.
+        KubeError: A request failed otherwise.
     """
     lines: list[str] = []
-    for there, endpoints in ((known.rw, what.rw), (known.ro, what.ro)):
-        body = None if endpoints is None else filled(there, endpoints)
+    for existing, endpoints in ((known.rw, what.rw), (known.ro, what.ro)):
+        body = None if endpoints is None else filled(existing, endpoints)
         if body is None:
             continue
-        name = str(there["metadata"]["name"])
-        api.replace(slice_path(str(there["metadata"]["namespace"]), name), body)
-        lines.append(f"{name}: {', '.join(str(one.member) for one in endpoints or ()) or 'nobody'}")
+        name = str(existing["metadata"]["name"])
+        api.replace(slice_path(str(existing["metadata"]["namespace"]), name), body)
+        lines.append(f"{name}: {', '.join(str(endpoint.member) for endpoint in endpoints or ()) or 'nobody'}")
     return tuple(lines)
 
 
 def write_endpoints(api: Api, namespace: str, instance: str, what: Wanted) -> tuple[str, ...]:
-    """Reads them, and writes what differs, for who has decided just now. Idempotent. Errors: those of both."""
+    """Read the slices and update those that differ from `what`, which must be a fresh decision. Idempotent.
+
+    Raises the errors of `read_endpoints` and `write_over`.
+    """
     return () if what == Wanted() else write_over(api, read_endpoints(api, namespace, instance), what)
 
 
 def new_slice(
     namespace: str, instance: str, name: str, owner: str, *, architecture: str, family: str = "IPv4"
 ) -> Object:
-    """An empty slice behind the Service of the same name. Pure."""
+    """Build an empty EndpointSlice for the Service `name`."""
     labels = {**instance_labels(instance, architecture), SERVICE_LABEL: name, MANAGED_LABEL: MANAGER}
     return {
         "apiVersion": GROUP,
@@ -145,17 +154,17 @@ def new_slice(
 
 
 def filled(known: Object, endpoints: Sequence[Endpoint]) -> Object | None:
-    """A slice with these members in it, over what was read of it; None where it has just them already. Pure."""
+    """Return a copy of the slice `known` with these endpoints, or None if it already has exactly these."""
     namespace = str(known["metadata"]["namespace"])
-    members = [_entry(one, namespace) for one in endpoints]
-    ports = [{"name": PORT_NAME, "port": one.port, "protocol": "TCP"} for one in endpoints[:1]]
-    if _same(known.get("endpoints") or [], members) and _same(known.get("ports") or [], ports):
+    members = [_entry(endpoint, namespace) for endpoint in endpoints]
+    ports = [{"name": PORT_NAME, "port": endpoint.port, "protocol": "TCP"} for endpoint in endpoints[:1]]
+    if _matches(known.get("endpoints") or [], members) and _matches(known.get("ports") or [], ports):
         return None
     return {**known, "endpoints": members, "ports": ports}
 
 
 def members_in(known: Object) -> tuple[str, ...]:
-    """The names of the Pods that a slice has, in its order. Pure."""
+    """Return the names of the Pods in a slice, in order."""
     return tuple(str((entry.get("targetRef") or {}).get("name") or "") for entry in known.get("endpoints") or [])
 
 
@@ -172,8 +181,9 @@ def _entry(one: Endpoint, namespace: str) -> Object:
     }
 
 
-def _same(known: Sequence[Mapping[str, Any]], made: Sequence[Mapping[str, Any]]) -> bool:
-    """Whether each has all that was made; what the API server adds by itself doesn't count."""
+def _matches(known: Sequence[Mapping[str, Any]], made: Sequence[Mapping[str, Any]]) -> bool:
+    """Return whether the entries match pairwise, ignoring fields that the API server added."""
     return len(known) == len(made) and all(
-        all(there.get(key) == value for key, value in one.items()) for there, one in zip(known, made, strict=True)
+        all(existing.get(key) == value for key, value in desired.items())
+        for existing, desired in zip(known, made, strict=True)
     )

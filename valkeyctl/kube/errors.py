@@ -1,33 +1,33 @@
 """Errors of the Kubernetes client."""
 
-# ruff: noqa: N818  (names read as what happened, as in the tree above)
+# ruff: noqa: N818  (the names describe the outcome, without an Error suffix)
 
 from __future__ import annotations
 
 from valkeyctl.dataplane.errors import ValkeyctlError
 
-# What can go wrong between us and the API server.
+# The exception hierarchy:
 #
-#     ValkeyctlError                     (dataplane.errors) a message for a person: what, where, what to do
+#     ValkeyctlError                     (dataplane.errors) a user-facing error with a location and a remedy
 #     └─ KubeError
-#        ├─ KubeconfigError              no kubeconfig, a broken one, or a credential plugin that fails
-#        ├─ ApiError                     the API server answered, but not with what was asked for
+#        ├─ KubeconfigError              the kubeconfig is missing or invalid, or a credential plugin failed
+#        ├─ ApiError                     the API server returned an error
 #        │  ├─ ApiForbidden              401, 403
 #        │  ├─ ApiNotFound               404
-#        │  ├─ ApiConflict               409: somebody else wrote in between, or the object exists already
+#        │  ├─ ApiConflict               409: a concurrent write, or the object already exists
 #        │  ├─ ApiInvalid                400, 422
-#        │  └─ ApiBusy                   429, 5xx: it may work later
-#        ├─ ApiUnreachable               no answer at all, or not from whom it should come
-#        ├─ OwnedByOthers                objects that carry no owner, or another one
-#        ├─ SecretMissing                a Secret or one of its keys
-#        ├─ StatusNotBelieved            an instance's status names what isn't the instance's
-#        └─ LeaseHeld                    another converge works on the instance
+#        │  └─ ApiBusy                   429, 5xx: a retry may succeed
+#        ├─ ApiUnreachable               no response, an untrusted certificate, or a response that is not JSON
+#        ├─ OwnedByOthers                objects have another owner, or none
+#        ├─ SecretMissing                a Secret or one of its keys is missing
+#        ├─ StatusNotBelieved            an instance's status refers to objects that are not the instance's
+#        └─ LeaseHeld                    another process is reconciling the instance
 #
-# Unreachable is never read as absent: only ApiNotFound says that an object does not exist.
+# Only ApiNotFound means that an object does not exist. ApiUnreachable must never be interpreted that way.
 
 
 class KubeError(ValkeyctlError):
-    """Base of all errors of this package."""
+    """The base class of this package's errors."""
 
 
 class KubeconfigError(KubeError):
@@ -35,9 +35,12 @@ class KubeconfigError(KubeError):
 
 
 class ApiError(KubeError):
-    """The API server refused or failed a request. `status` is the HTTP status, `reason` Kubernetes' own word.
+    """An error response from the API server.
 
-    `server_message` is the message of the API server alone, without the request that `what` also names.
+    Attributes:
+        status: The HTTP status code.
+        reason: The `reason` of the Kubernetes Status object.
+        server_message: The API server's message alone. `what` also names the request.
     """
 
     def __init__(
@@ -57,7 +60,7 @@ class ApiError(KubeError):
 
 
 class ApiForbidden(ApiError):
-    """The credentials are not accepted, or lack a right."""
+    """The credentials were rejected, or lack an RBAC permission."""
 
 
 class ApiNotFound(ApiError):
@@ -69,7 +72,7 @@ class ApiConflict(ApiError):
 
 
 class ApiInvalid(ApiError):
-    """The API server does not take the object."""
+    """The API server rejected the request as invalid."""
 
 
 class ApiBusy(ApiError):
@@ -77,20 +80,20 @@ class ApiBusy(ApiError):
 
 
 class ApiUnreachable(KubeError):
-    """No answer from the API server."""
+    """The API server did not respond, or its response cannot be trusted or parsed."""
 
 
 class OwnedByOthers(KubeError):
-    """Objects that the instance would write belong to somebody else."""
+    """Objects that the instance would write already exist, with another owner or none."""
 
 
 class SecretMissing(KubeError):
-    """A Secret, or a key of it, is not there."""
+    """A Secret or one of its keys is missing or unusable."""
 
 
 class StatusNotBelieved(KubeError):
-    """An instance's status names Sentinels, or a Secret, that aren't the instance's: somebody has changed it."""
+    """An instance's status was tampered with: it names Sentinels or a Secret that do not belong to the instance."""
 
 
 class LeaseHeld(KubeError):
-    """Another converge holds the instance's Lease."""
+    """Another process holds the instance's reconcile Lease."""

@@ -18,26 +18,29 @@ from typing import Any, cast
 from valkeyctl.kube.errors import KubeconfigError
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Which API server to speak with, and as whom: kubeconfigs, and the service account of a Pod.
+# The API server and user, from a kubeconfig or a Pod's ServiceAccount.
 #
-# Kubeconfigs are read here, not by the official client: importing that costs 0.6 s of processor time, on the critical
-# path of every `up` (ADR 0001). The rules are kubectl's: several files in $KUBECONFIG are merged, the first to
-# name a thing wins, and relative paths are relative to the file that names them.
+# Kubeconfigs are parsed here because importing the official client takes 0.6 s of CPU time on the critical path of
+# every `pulumi up` (ADR 0001). The rules are kubectl's: the files in $KUBECONFIG are merged, the first definition of a
+# name wins, and a relative path is relative to the file that contains it.
 
 SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 
-# A file reference of a kubeconfig entry is kept beside the folder it is relative to under this key.
+# The key under which a cluster or user entry stores its kubeconfig's directory, for resolving relative paths.
 _BASE = "\0base"
 
 
 @dataclass(frozen=True)
 class Target:
-    """One API server and the credentials for it. Its repr shows neither key nor token.
+    """One API server and the user for it. The repr contains no keys or tokens.
 
-    server          URL without a trailing slash
-    origin          where this comes from, for messages: "context 'prod' of ~/.kube/config"
-    ca_pem          certificates to trust, and no others; None: the system's
-    user            the kubeconfig's user entry, with `_BASE` for relative paths; see credentials.py
+    Attributes:
+        server: The URL, without a trailing slash.
+        origin: The source of the configuration, for messages: "context 'prod' of ~/.kube/config".
+        ca_pem: The only CA certificates to trust, or None to use the system's.
+        cluster: The kubeconfig's cluster entry.
+        user: The kubeconfig's user entry. See `credentials_of`.
+        raw: The whole merged kubeconfig.
     """
 
     server: str
@@ -54,9 +57,10 @@ class Target:
 
 
 def resolve(kubeconfig: str | None, context: str | None) -> Target:
-    """The target that `kubeconfig` (contents, a path, or None for the ambient one) and `context` name.
+    """Resolve a kubeconfig (contents, path, or None for the default) and a context to a target.
 
-    Errors: KubeconfigError, saying which file or entry is missing and what to set.
+    If both are None and no kubeconfig file exists, use the Pod's ServiceAccount. Raises KubeconfigError if a file or
+    entry is missing or invalid.
     """
     if kubeconfig is not None and is_contents(kubeconfig):
         return _from_document(_parse(kubeconfig, "the given kubeconfig", Path.cwd()), context, "the given kubeconfig")
@@ -74,7 +78,7 @@ def resolve(kubeconfig: str | None, context: str | None) -> Target:
 
 
 def in_cluster() -> Target:
-    """The target of a process that runs in a Pod with a service account."""
+    """Return the target for this Pod's ServiceAccount. Raises KubeconfigError outside a Pod."""
     folder = SERVICE_ACCOUNT
     host, port = os.environ.get("KUBERNETES_SERVICE_HOST"), os.environ.get("KUBERNETES_SERVICE_PORT", "443")
     if not host:
@@ -90,13 +94,13 @@ def in_cluster() -> Target:
 
 
 def file_of(entry: Mapping[str, Any], key: str) -> Path | None:
-    """The path under `key` of a kubeconfig entry, made absolute as kubectl does."""
+    """Return the path under `key` in a kubeconfig entry, resolved as kubectl does, or None if it is not set."""
     value = entry.get(key)
     return Path(str(entry.get(_BASE, "."))) / Path(str(value)).expanduser() if value else None
 
 
 def data_of(entry: Mapping[str, Any], key: str, where: str) -> str | None:
-    """The text under `<key>-data` (base64), else in the file under `key`; None where neither is given."""
+    """Return the base64-decoded `<key>-data`, else the content of the file under `key`, else None."""
     encoded = entry.get(f"{key}-data")
     if encoded:
         try:
@@ -108,16 +112,16 @@ def data_of(entry: Mapping[str, Any], key: str, where: str) -> str | None:
 
 
 def is_contents(text: str) -> bool:
-    """Whether a kubeconfig is given by its contents, and not by its path."""
+    """Return whether the string is the contents of a kubeconfig rather than a path."""
     return "\n" in text or text.lstrip().startswith("{")
 
 
 def _paths(kubeconfig: str | None) -> tuple[list[Path], str]:
     if kubeconfig is not None:
         return [Path(kubeconfig).expanduser()], kubeconfig
-    ambient = os.environ.get("KUBECONFIG")
-    if ambient:
-        return [Path(part).expanduser() for part in ambient.split(os.pathsep) if part], f"$KUBECONFIG ({ambient})"
+    from_env = os.environ.get("KUBECONFIG")
+    if from_env:
+        return [Path(part).expanduser() for part in from_env.split(os.pathsep) if part], f"$KUBECONFIG ({from_env})"
     return [Path("~/.kube/config").expanduser()], "~/.kube/config"
 
 
@@ -136,12 +140,12 @@ def _read(path: Path) -> str:
 
 
 def _parse(text: str, where: str, base: Path) -> dict[str, Any]:
-    import yaml  # noqa: PLC0415 - agents speak with the API server without a kubeconfig, and have no such library
+    import yaml  # noqa: PLC0415 - agents use no kubeconfig and do not have PyYAML
 
     try:
         document: object = yaml.safe_load(text)
     except yaml.YAMLError as error:
-        # The parser's own message quotes the text, which may hold a key.
+        # Omit the parser's message: it quotes the text, which may contain a private key.
         mark = getattr(error, "problem_mark", None)
         line = f", line {mark.line + 1}" if mark is not None else ""
         raise KubeconfigError(f"{where} is not YAML{line}") from None
@@ -164,14 +168,14 @@ def _merge(documents: Iterable[dict[str, Any]]) -> dict[str, Any]:
     merged: dict[str, Any] = {"clusters": [], "users": [], "contexts": []}
     for document in documents:
         for kind in ("clusters", "users", "contexts"):
-            known = {entry.get("name") for entry in merged[kind]}
-            merged[kind] += [entry for entry in _entries(document, kind) if entry.get("name") not in known]
+            names = {entry.get("name") for entry in merged[kind]}
+            merged[kind] += [entry for entry in _entries(document, kind) if entry.get("name") not in names]
         if document.get("current-context"):
             merged.setdefault("current-context", document["current-context"])
     return merged
 
 
-def _named(document: Mapping[str, Any], kind: str, name: object, inner: str, where: str) -> dict[str, Any]:
+def _find_entry(document: Mapping[str, Any], kind: str, name: object, inner: str, where: str) -> dict[str, Any]:
     for entry in _entries(document, kind):
         if entry.get("name") == name:
             return cast("dict[str, Any]", entry.get(inner) or {})
@@ -184,13 +188,13 @@ def _from_document(document: Mapping[str, Any], context: str | None, where: str)
     if not name:
         names = sorted(str(entry.get("name")) for entry in _entries(document, "contexts"))
         raise KubeconfigError(f"{where} has no current context; name one of: {', '.join(names) or 'none'}")
-    chosen = _named(document, "contexts", name, "context", where)
-    cluster = _named(document, "clusters", chosen.get("cluster"), "cluster", where)
-    user = _named(document, "users", chosen["user"], "user", where) if chosen.get("user") else {}
+    context_entry = _find_entry(document, "contexts", name, "context", where)
+    cluster = _find_entry(document, "clusters", context_entry.get("cluster"), "cluster", where)
+    user = _find_entry(document, "users", context_entry["user"], "user", where) if context_entry.get("user") else {}
     origin = f"context '{name}' of {where}"
     server = str(cluster.get("server") or "").rstrip("/")
     if not server:
-        raise KubeconfigError(f"{origin}: its cluster '{chosen.get('cluster')}' names no server")
+        raise KubeconfigError(f"{origin}: its cluster '{context_entry.get('cluster')}' names no server")
     return Target(
         server=server,
         origin=origin,
@@ -198,7 +202,7 @@ def _from_document(document: Mapping[str, Any], context: str | None, where: str)
         insecure=bool(cluster.get("insecure-skip-tls-verify")),
         tls_server_name=cluster.get("tls-server-name"),
         proxy_url=cluster.get("proxy-url"),
-        default_namespace=str(chosen.get("namespace") or "default"),
+        default_namespace=str(context_entry.get("namespace") or "default"),
         cluster=cluster,
         user=user,
         raw=document,
@@ -207,10 +211,10 @@ def _from_document(document: Mapping[str, Any], context: str | None, where: str)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# How a kubeconfig's user proves who it is: token, token file, certificate, password, plugin.
+# Authentication with a token, a token file, a client certificate, a password or an exec plugin.
 #
-# A plugin (`exec`, as EKS, GKE and AKS use it) is run here with a deadline, and its failure is reported, not logged and
-# passed over. The legacy `auth-provider` is left to the official client, which is imported only then.
+# An exec plugin (as used by EKS, GKE and AKS) runs with a timeout, and its failure is raised rather than just logged.
+# The legacy `auth-provider` is delegated to the official client, which is imported only in that case.
 
 EXEC_TIMEOUT_S = 30.0
 # Bound tokens of Pods are renewed by the kubelet long before they expire; re-reading once a minute is enough.
@@ -221,7 +225,7 @@ EXPIRY_MARGIN_S = 30.0
 
 @dataclass(frozen=True)
 class Credential:
-    """What goes into a request. Its repr shows nothing secret."""
+    """The credentials for a request. `expires_in_s` is None if they do not expire. The repr contains no secrets."""
 
     authorization: str | None = field(default=None, repr=False)
     cert_pem: str | None = field(default=None, repr=False)
@@ -230,7 +234,7 @@ class Credential:
 
 
 class Credentials:
-    """A source of credentials that renews them when they run out. Thread-safe."""
+    """A thread-safe cache of a credential, which is refreshed before it expires."""
 
     def __init__(self, fetch: Callable[[], Credential]) -> None:
         self._fetch = fetch
@@ -239,16 +243,18 @@ class Credentials:
         self._until = 0.0
 
     def current(self) -> Credential:
-        """A credential that is valid now. Errors: KubeconfigError."""
+        """Return a valid credential, fetching one if necessary. Raises KubeconfigError if that fails."""
         with self._lock:
             if self._current is None or time.monotonic() >= self._until:
                 self._current = self._fetch()
-                life = self._current.expires_in_s
-                self._until = float("inf") if life is None else time.monotonic() + max(life - EXPIRY_MARGIN_S, 1.0)
+                lifetime_s = self._current.expires_in_s
+                self._until = (
+                    float("inf") if lifetime_s is None else time.monotonic() + max(lifetime_s - EXPIRY_MARGIN_S, 1.0)
+                )
             return self._current
 
     def renew(self) -> bool:
-        """Drops what is cached, after a 401; False where nothing new can be had."""
+        """Clear the cache after a 401. Returns whether the credential was an expiring one, so that a retry may help."""
         with self._lock:
             renewable = self._current is not None and self._current.expires_in_s is not None
             self._current = None
@@ -256,10 +262,10 @@ class Credentials:
 
 
 def credentials_of(target: Target) -> Credentials:
-    """The credentials that the target's user entry describes; without any, anonymous."""
+    """Return the credentials of the target's user entry. An empty entry means anonymous access."""
     user, where = target.user, target.origin
     if user.get("auth-provider"):
-        return Credentials(lambda: _by_official_client(target))
+        return Credentials(lambda: _from_auth_provider(target))
     if user.get("token"):
         return Credentials(lambda: _with_certificate(user, where, f"Bearer {user['token']}"))
     if user.get("tokenFile"):
@@ -294,7 +300,7 @@ def _from_plugin(target: Target, spec: Mapping[str, Any]) -> Credential:
     arguments = [str(argument) for argument in spec.get("args") or []]
     where = f"{target.origin}: its credential plugin '{command}'"
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             [command, *arguments],
             env=_plugin_environment(target, spec),
             cwd=base,
@@ -308,13 +314,13 @@ def _from_plugin(target: Target, spec: Mapping[str, Any]) -> Credential:
         hint = str(spec.get("installHint") or "").strip()
         raise KubeconfigError(f"{where} is not installed. {hint}".rstrip()) from error
     except (OSError, subprocess.TimeoutExpired) as error:
-        told = f"gave no answer in {EXEC_TIMEOUT_S:.0f} s" if isinstance(error, subprocess.TimeoutExpired) else error
-        raise KubeconfigError(f"{where} failed: {told}") from error
-    if done.returncode != 0:
-        # Only standard error is shown: standard output is where the token is.
-        raise KubeconfigError(f"{where} exited with {done.returncode}: {done.stderr.strip()[-500:]}")
+        cause = f"gave no answer in {EXEC_TIMEOUT_S:.0f} s" if isinstance(error, subprocess.TimeoutExpired) else error
+        raise KubeconfigError(f"{where} failed: {cause}") from error
+    if result.returncode != 0:
+        # Show only stderr, because stdout may contain the token.
+        raise KubeconfigError(f"{where} exited with {result.returncode}: {result.stderr.strip()[-500:]}")
     try:
-        status: dict[str, Any] = json.loads(done.stdout)["status"]
+        status: dict[str, Any] = json.loads(result.stdout)["status"]
     except (ValueError, KeyError, TypeError) as error:
         raise KubeconfigError(f"{where} did not print an ExecCredential") from error
     token = status.get("token")
@@ -324,15 +330,21 @@ def _from_plugin(target: Target, spec: Mapping[str, Any]) -> Credential:
         f"Bearer {token}" if token else None,
         status.get("clientCertificateData"),
         status.get("clientKeyData"),
-        _life_s(status.get("expirationTimestamp")),
+        _seconds_until(status.get("expirationTimestamp")),
     )
 
 
 def _plugin_environment(target: Target, spec: Mapping[str, Any]) -> dict[str, str]:
     info: dict[str, Any] = {"interactive": False}
     if spec.get("provideClusterInfo"):
-        shown = ("server", "tls-server-name", "insecure-skip-tls-verify", "certificate-authority-data", "proxy-url")
-        cluster: dict[str, Any] = {key: target.cluster[key] for key in shown if key in target.cluster}
+        exposed_keys = (
+            "server",
+            "tls-server-name",
+            "insecure-skip-tls-verify",
+            "certificate-authority-data",
+            "proxy-url",
+        )
+        cluster: dict[str, Any] = {key: target.cluster[key] for key in exposed_keys if key in target.cluster}
         for extension in target.cluster.get("extensions") or []:
             if extension.get("name") == "client.authentication.k8s.io/exec":
                 cluster["config"] = extension.get("extension")
@@ -342,15 +354,15 @@ def _plugin_environment(target: Target, spec: Mapping[str, Any]) -> dict[str, st
     return {**os.environ, **extra, "KUBERNETES_EXEC_INFO": json.dumps(request)}
 
 
-def _life_s(timestamp: str | None) -> float | None:
+def _seconds_until(timestamp: str | None) -> float | None:
     if not timestamp:
         return None
     end = datetime.datetime.fromisoformat(timestamp.replace("Z", "+00:00"))
     return (end - datetime.datetime.now(tz=datetime.UTC)).total_seconds()
 
 
-def _by_official_client(target: Target) -> Credential:
-    from kubernetes import client, config  # noqa: PLC0415 - half a second, paid only by users of `auth-provider`
+def _from_auth_provider(target: Target) -> Credential:
+    from kubernetes import client, config  # noqa: PLC0415 - takes 0.5 s, and only `auth-provider` needs it
 
     settings = client.Configuration()
     try:

@@ -10,51 +10,52 @@ COMPONENT_LABEL = "app.kubernetes.io/component"
 PART_OF_LABEL = "app.kubernetes.io/part-of"
 MANAGED_BY_LABEL = "app.kubernetes.io/managed-by"
 SHARD_LABEL = "valkeyctl/shard"
-#: On a Pod: `primary` or `replica`, written by the Pod's own agent. For people; nothing relies on it.
+#: On a Pod: `primary` or `replica`, set by the Pod's agent. Informational only.
 ROLE_LABEL = "valkeyctl/role"
-#: On a Pod that is to go: its server is a primary, and serves on until a replica has its data.
+#: On a terminating Pod: its server is a primary, and keeps serving until a replica has its data.
 SERVES_ON_ANNOTATION = "valkeyctl/serves-on"
-#: On a node, and from Kubernetes 1.35 on also on its Pods: the zone that it is in.
+#: The zone of a node. Since Kubernetes 1.35, it is also on the node's Pods.
 ZONE_LABEL = "topology.kubernetes.io/zone"
 #: `<organization>/<project>/<stack>/<instance>`, on every object of an instance.
 OWNER_ANNOTATION = "valkeyctl/owner"
-#: On a volume claim, `Retain` or `Delete`: what becomes of it with its instance.
+#: On a PVC: `Retain` or `Delete`, which determines what happens to it when the instance is deleted.
 RECLAIM_ANNOTATION = "valkeyctl/reclaim-policy"
 
-#: On our Pods: no proxy of a service mesh. Members speak to each other at ports that no Service names, which a mesh
-#: with its own TLS takes for strangers'. The second is for Istio without sidecars, whose tunnel our policies close.
+#: On Pods: opt out of service mesh proxies. Members connect to each other on ports that no Service lists, which a mesh
+#: with mutual TLS treats as foreign traffic. The second label is for Istio's ambient mode, whose tunnel the
+#: NetworkPolicies block.
 NO_MESH_LABELS = {"sidecar.istio.io/inject": "false", "istio.io/dataplane-mode": "none"}
 NO_MESH_ANNOTATIONS = {"linkerd.io/inject": "disabled"}
 
-#: On a Pod, and in its StatefulSet's template: which declared template it is. Unlike Kubernetes' own word for it, that
-#: is known before the template is written.
+#: On a Pod and its StatefulSet's template: the revision of the desired template. Unlike `controller-revision-hash`, it
+#: is known before the template is applied.
 REVISION_ANNOTATION = "valkeyctl/revision"
 
 #: The container that runs the server.
 SERVER_CONTAINER = "server"
-#: The volume of a server's Pod that has the Secret with its password.
-PASSWORD_VOLUME = "secret"  # noqa: S105 - a name
-#: That with the Secret of its certificates, where it speaks TLS.
+#: The volume that mounts the password Secret in a server Pod.
+PASSWORD_VOLUME = "secret"  # noqa: S105 - a volume name
+#: The volume that mounts the certificate Secret, if TLS is enabled.
 TLS_VOLUME = "tls"
 #: The container that runs a Sentinel.
 SENTINEL_CONTAINER = "sentinel"
 FIRST_BUS_PORT, BUS_PORTS = 20_000, 10_000
-#: Who writes our objects and events.
+#: The name of this program as a field manager, EndpointSlice manager and Event source.
 MANAGER = "valkeyctl"
-#: The reason of the Event by which an agent says that its server refuses what is declared.
+#: The reason of the Event with which an agent reports that its server rejected the desired settings.
 REFUSED_REASON = "SettingsRefused"
 
 
-#: The architectures: what an instance's objects carry under `COMPONENT_LABEL`.
+#: The architectures, which are the values of `COMPONENT_LABEL` on an instance's objects.
 CLUSTER, REPLICA, FAILOVER = "cluster", "replica", "failover"
-#: The same of the objects of a set of Sentinels.
+#: The value of `COMPONENT_LABEL` on the objects of a Sentinel set.
 SENTINEL = "sentinel"
-#: NAME_LABEL of those objects: another one than the servers', whose Services and budget must not take Sentinels.
+#: The value of `NAME_LABEL` for Sentinels, so that the servers' Services and PodDisruptionBudget do not select them.
 SENTINEL_NAME = "valkey-sentinel"
 
 
 def instance_labels(instance: str, architecture: str = CLUSTER) -> dict[str, str]:
-    """The labels of the objects that the lifecycle writes by itself."""
+    """Return the labels for the objects that valkeyctl writes directly, without Pulumi's Kubernetes provider."""
     return {
         NAME_LABEL: "valkey",
         INSTANCE_LABEL: instance,
@@ -65,73 +66,75 @@ def instance_labels(instance: str, architecture: str = CLUSTER) -> dict[str, str
 
 
 def selector(instance: str) -> str:
-    """The label selector of an instance's workload: StatefulSets and Pods."""
+    """Return the label selector for an instance's StatefulSets and Pods."""
     return f"{NAME_LABEL}=valkey,{INSTANCE_LABEL}={instance},{SHARD_LABEL}"
 
 
 def workload_name(instance: str, shard: int) -> str:
-    """The StatefulSet of a shard."""
+    """Return the name of a shard's StatefulSet."""
     return f"{instance}-s{shard}"
 
 
 def pod_host(instance: str, namespace: str, pod: str) -> str:
-    """The DNS name that a Pod's server announces, and that its certificate is checked against."""
+    """Return the DNS name that a Pod's server announces, and that its certificate is verified against."""
     return f"{pod}.{instance}-headless.{namespace}.svc"
 
 
 def bus_port(instance: str, namespace: str) -> int:
-    """The port of a cluster's bus: its own, as good as surely, so that who is given an address that was another's finds
-    nobody there. Below those that nodes and Pods take for connections, and none that a service mesh claims.
+    """Return the cluster bus port, which is derived from the instance's namespace and name.
+
+    Two clusters almost certainly get different ports, so bus traffic to a reused Pod IP does not reach another cluster.
+    The range is below the NodePort and ephemeral port ranges, and avoids the ports of service meshes.
     """
     return FIRST_BUS_PORT + crc32(f"{namespace}/{instance}".encode()) % BUS_PORTS
 
 
 def secret_name(instance: str) -> str:
-    """The Secret with the password that `up` generates. No Secret of a user's own may have this name."""
+    """Return the name of the generated password Secret. A user-provided Secret must not have this name."""
     return f"{instance}-auth"
 
 
 def status_name(instance: str) -> str:
-    """The status ConfigMap of an instance."""
+    """Return the name of the instance's status ConfigMap."""
     return f"{instance}-status"
 
 
 def declared_name(instance: str) -> str:
-    """The ConfigMap that tells the agents what an instance is to be."""
+    """Return the name of the desired-state ConfigMap, which the agents read."""
     return f"{instance}-declared"
 
 
 def config_name(instance: str) -> str:
-    """The ConfigMap with the server's settings."""
+    """Return the name of the ConfigMap with the server settings."""
     return f"{instance}-config"
 
 
 def primary_service_name(instance: str) -> str:
-    """The Service of a dataset's primary, and the EndpointSlice by which it is known. For writers."""
+    """Return the name of the read-write Service and EndpointSlice, which point to a replication group's primary."""
     return f"{instance}-rw"
 
 
 def replicas_service_name(instance: str) -> str:
-    """The Service of a dataset's replicas in sync, and its EndpointSlice. For readers."""
+    """Return the name of the read-only Service and EndpointSlice, which point to the replicas that are in sync."""
     return f"{instance}-ro"
 
 
 def primary_lease_name(instance: str) -> str:
-    """The Lease whose holder is the primary, where the agents fail over by it."""
+    """Return the name of the Lease that the primary holds under Lease failover."""
     return f"{instance}-primary"
 
 
 def sentinel_set_name(name: str) -> str:
-    """The StatefulSet, headless Service, disruption budget, ConfigMap and Secret of a set of Sentinels."""
+    """Return the name of a Sentinel set's StatefulSet, headless Service, PodDisruptionBudget, ConfigMap and Secret."""
     return f"{name}-sentinel"
 
 
 def sentinel_host(name: str, namespace: str, ordinal: int) -> str:
-    """The DNS name that a Sentinel of the set announces: `<name>-sentinel-<n>.<name>-sentinel.<namespace>.svc`."""
-    everybody = sentinel_set_name(name)
-    return f"{everybody}-{ordinal}.{everybody}.{namespace}.svc"
+    """Return the DNS name that a Sentinel announces: `<name>-sentinel-<n>.<name>-sentinel.<namespace>.svc`."""
+    set_name = sentinel_set_name(name)
+    return f"{set_name}-{ordinal}.{set_name}.{namespace}.svc"
 
 
 def monitored_name(instance: str, namespace: str) -> str:
-    """Under which name the Sentinels monitor a dataset: unique among all that could share them."""
+    """Return a replication group's Sentinel master name, which is unique among the groups that may share Sentinels."""
     return f"{namespace}.{instance}"

@@ -133,39 +133,44 @@ def _remove(path: Path) -> None:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The Lease of an instance: one converge at a time, whoever runs it.
+# The reconcile Lease.
 #
-# A holder renews it every few seconds. It counts as stale when it has not changed for its duration as seen by the
-# waiter's own monotonic clock: clocks of two machines are never compared. Every write names the resourceVersion that
-# was read, so of two that take a Lease one gets it. A holder that was killed on this very machine is detected by its
-# lock file (see `holder`), and its Lease is taken at once.
+# The holder renews the Lease every few seconds. A waiter considers it expired when it has not changed for its duration,
+# measured on the waiter's monotonic clock, so expiry never compares the clocks of two machines. Acquisition is
+# conditional on the resourceVersion that was read, so only one of two contenders succeeds. If the holder was killed on
+# this machine, its lock file reveals that (see above) and the Lease is acquired immediately.
 #
-# An agent gives way to an `up`: that writes its wish into an annotation, the agent finds it at its next heartbeat,
-# stops before its next step and releases. No agent takes a Lease that somebody wishes for, for as long as a wisher may
-# need.
+# `pulumi up` preempts an agent by writing a release request to an annotation. The agent finds the request at its next
+# renewal, stops before its next step and releases the Lease. Agents then leave the Lease to the requester for up to
+# `WISH_KEPT_S`.
 
 HOLDER_ANNOTATION = "valkeyctl/holder"
-#: Who asks the present holder to give way. Gone as soon as somebody takes the Lease.
+#: The identity of a process that requests the release of the Lease. Removed whenever the Lease is acquired.
 WISH_ANNOTATION = "valkeyctl/wish"
 #: The holder identity, if the holder is an agent. An agent releases the Lease when another process requests it.
 AGENT_ANNOTATION = "valkeyctl/agent-holder"
-#: So long an agent leaves a Lease to its wisher, by the agent's own clock: the wisher may have died meanwhile.
+#: How long an agent honors a release request, on its own clock. Limited because the requester may have died.
 WISH_KEPT_S = 10.0
-#: In the place of a count of transitions: somebody held it at the last look, and will have looked after all.
+#: Stored instead of `leaseTransitions` if another process held or requested the Lease at the last attempt.
 _HELD = -1
 _MAX_TRUSTED_DURATION_S = 60.0
-#: So much of its duration a renewal waits for its answer: a connection that a NAT or VPN has silently dropped never
-#: answers, and another try has to fit in before the Lease runs out.
-_ANSWER_PART = 0.4
-#: So much the clocks of two machines may differ where a person is told who works on an instance.
-_CLOCKS_DIFFER_S = 60.0
+#: The timeout of a renewal, as a fraction of the Lease duration. A connection that a NAT or VPN silently dropped never
+#: responds, and a retry must fit in before the Lease expires.
+_RENEWAL_TIMEOUT_FRACTION = 0.4
+#: The clock skew between machines that `held_by` tolerates.
+_MAX_CLOCK_SKEW_S = 60.0
 
 
 @dataclass(frozen=True)
 class Timing:
-    """`duration_s`: silent for so long, a holder is taken for dead. `patience_s`: how long a live one is waited for.
+    """The timing of the reconcile Lease, in seconds.
 
-    `agent_patience_s`: the same for an agent, which was asked to give way and ends the step that it is at first.
+    Attributes:
+        duration_s: A holder that does not renew for this long is considered dead.
+        heartbeat_s: The interval between renewals.
+        patience_s: How long to wait for a live holder.
+        agent_patience_s: How long to wait for an agent, which finishes its current step before it releases the Lease.
+        poll_s: The interval between polls while waiting, and between retries of a failed renewal.
     """
 
     duration_s: int = 10
@@ -175,13 +180,13 @@ class Timing:
     poll_s: float = 0.2
 
 
-#: An agent renews often, so that it soon hears of a wish, and counts as dead soon: its Pod may be gone with its node.
+#: An agent renews often, to notice a release request quickly. Its Lease is short because its node may be lost.
 AGENT_TIMING = Timing(duration_s=6, heartbeat_s=0.8)
 
 
 @dataclass(frozen=True)
 class Claim:
-    """Whose Lease is wanted, and by whom. `by_agent` is true for an agent, which `pulumi up` can preempt."""
+    """A request for an instance's Lease. `by_agent` is true for an agent, which `pulumi up` can preempt."""
 
     namespace: str
     instance: str
@@ -192,55 +197,57 @@ class Claim:
 
     @property
     def collection(self) -> str:
-        """Where Leases of the namespace are created."""
+        """The API path of the namespace's Leases."""
         return path_of("coordination.k8s.io/v1", "leases", self.namespace)
 
     @property
     def path(self) -> str:
-        """Where the instance's Lease is."""
+        """The API path of the instance's Lease."""
         return f"{self.collection}/{self.instance}"
 
 
-def _nobody(_line: str) -> None:
+def _ignore_progress(_line: str) -> None:
     pass
 
 
 class Lease:
-    """A Lease that is held. `check` says whether it still is."""
+    """An acquired Lease, which a background thread renews. Call `check` to verify that it is still held."""
 
     def __init__(self, api: Api, claim: Claim, body: Object, valid_from: float) -> None:
         self.holder = claim.holder
         self._path, self._body, self._timing = claim.path, body, claim.timing
-        self._api = api.hasty(_ANSWER_PART * claim.timing.duration_s)
+        self._api = api.hasty(_RENEWAL_TIMEOUT_FRACTION * claim.timing.duration_s)
         self._valid_until = valid_from + claim.timing.duration_s
-        self._lost = ""
-        self._gives_way = claim.by_agent
-        self._wished_by = _wish_of(body)
+        self._lost_reason = ""
+        self._preemptible = claim.by_agent
+        self._requested_by = _requester_of(body)
         self._stop = threading.Event()
-        self._thread = threading.Thread(target=self._beat, name="lease", daemon=True)
+        self._thread = threading.Thread(target=self._renew_loop, name="lease", daemon=True)
         self._thread.start()
 
     def check(self) -> None:
-        """Raises Interrupted once the Lease is lost, could not be renewed for its duration, or, for an agent, once
-        somebody else wishes for it. Asks nobody.
+        """Raise Interrupted if the holder must stop working. Sends no request.
+
+        The holder must stop if the Lease was lost or was not renewed within its duration. An agent must also stop if
+        another process has requested the Lease.
         """
-        if self._lost:
-            raise Interrupted(self._lost, remedy="What was done is kept; run it again.")
-        if self._gives_way and self._wished_by:
-            raise Interrupted(f"it gives way to {self._wished_by}", remedy="What was done is kept.")
+        if self._lost_reason:
+            raise Interrupted(self._lost_reason, remedy="What was done is kept; run it again.")
+        if self._preemptible and self._requested_by:
+            raise Interrupted(f"it gives way to {self._requested_by}", remedy="What was done is kept.")
         if time.monotonic() >= self._valid_until:
-            told = f"the Lease could not be renewed for {self._timing.duration_s} s: the API server does not answer"
-            raise Interrupted(told, remedy="What was done is kept; run it again.")
+            message = f"the Lease could not be renewed for {self._timing.duration_s} s: the API server does not answer"
+            raise Interrupted(message, remedy="What was done is kept; run it again.")
 
     def release(self) -> None:
-        """Ends the heartbeat and gives the Lease back. Idempotent; a Lease that cannot be given back runs out."""
+        """Stop renewing and release the Lease. Idempotent. If the release fails, the Lease is left to expire."""
         if self._stop.is_set():
             return
         self._stop.set()
         self._thread.join(timeout=15)
-        if self._lost:
+        if self._lost_reason:
             return
-        for _ in range(2):  # Somebody may write a wish just now: then once more, over what is read.
+        for _ in range(2):  # Retry once, because a concurrent release request causes a conflict.
             spec = {**self._body["spec"], "holderIdentity": "", "renewTime": _now()}
             try:
                 self._api.replace(self._path, {**self._body, "spec": spec})
@@ -251,24 +258,24 @@ class Lease:
                 pass
             return
 
-    def _beat(self) -> None:
+    def _renew_loop(self) -> None:
         pause_s = self._timing.heartbeat_s
         while not self._stop.wait(pause_s):
-            asked, pause_s = time.monotonic(), self._timing.heartbeat_s
+            sent_at, pause_s = time.monotonic(), self._timing.heartbeat_s
             try:
                 self._body = self._api.replace(self._path, _renewed(self._body))
             except (ApiConflict, ApiNotFound):
-                # Somebody else wrote: a note, a wish, or that it is theirs. What is still ours is renewed at once.
+                # Another process annotated, acquired or deleted the Lease. If it is still ours, renew it immediately.
                 if not self._still_ours():
                     return
                 with suppress(KubeError):
                     self._body = self._api.replace(self._path, _renewed(self._body))
-                    self._valid_until = asked + self._timing.duration_s
+                    self._valid_until = sent_at + self._timing.duration_s
                 continue
             except KubeError:
                 pause_s = self._timing.poll_s
                 continue
-            self._valid_until = asked + self._timing.duration_s
+            self._valid_until = sent_at + self._timing.duration_s
 
     def _still_ours(self) -> bool:
         try:
@@ -276,14 +283,14 @@ class Lease:
         except KubeError:
             return True
         if current is None:
-            self._lost = "the Lease was deleted while it was held"
+            self._lost_reason = "the Lease was deleted while it was held"
             return False
         identity = (current.get("spec") or {}).get("holderIdentity")
         if identity != self.holder.identity:
-            self._lost = f"the Lease was taken over by {identity or 'somebody who has released it'}"
+            self._lost_reason = f"the Lease was taken over by {identity or 'somebody who has released it'}"
             return False
         self._body = current
-        self._wished_by = _wish_of(current)
+        self._requested_by = _requester_of(current)
         return True
 
 
@@ -296,14 +303,17 @@ def hold(
     owner: str,
     purpose: str,
     timing: Timing | None = None,
-    progress: Callable[[str], None] = _nobody,
+    progress: Callable[[str], None] = _ignore_progress,
     may_go_on: Callable[[], None] = lambda: None,
 ) -> Generator[Lease, None, None]:
-    """Holds the instance's Lease for the block, with a heartbeat, and gives it back at its end.
+    """Hold and renew the instance's Lease for the duration of the block, then release it.
 
-    An absent or released Lease is taken at once, so is one whose holder died on this machine. An agent that holds it is
-    asked to give way. For any other live holder it waits `timing.patience_s`, for a silent one until that is stale.
-    Errors: LeaseHeld, saying who holds it since when.
+    The Lease is acquired immediately if it is absent or released, or if its holder died on this machine. An agent that
+    holds it is asked to release it. Any other live holder is awaited for `timing.patience_s`, and a holder that has
+    stopped renewing until the Lease expires. `may_go_on` is called before each attempt and may raise to cancel.
+
+    Raises:
+        LeaseHeld: A live holder did not release the Lease in time. The message names the holder.
     """
     with locked_holder(purpose) as holder:
         claim = Claim(namespace, instance, owner, holder, timing or Timing())
@@ -318,27 +328,27 @@ def acquire(
     api: Api,
     claim: Claim,
     *,
-    progress: Callable[[str], None] = _nobody,
+    progress: Callable[[str], None] = _ignore_progress,
     may_go_on: Callable[[], None] = lambda: None,
 ) -> Lease:
-    """See `hold`; the caller releases."""
+    """Acquire the Lease as `hold` does. The caller must release it."""
     watch = _Watch(claim.timing)
     while True:
         may_go_on()
-        asked = time.monotonic()
+        sent_at = time.monotonic()
         current = api.find(claim.path)
         try:
             if current is None:
-                body = api.create(claim.collection, _new(claim))
-                return Lease(api, claim, body, asked)
+                body = api.create(claim.collection, _new_lease(claim))
+                return Lease(api, claim, body, sent_at)
             if watch.free(current):
-                body = api.replace(claim.path, _taken(current, claim))
-                return Lease(api, claim, body, asked)
-            if holds_as_agent(current) and _wish_of(current) != claim.holder.identity:
-                wish = {"metadata": {"annotations": {WISH_ANNOTATION: claim.holder.identity}}}
-                watch.wrote(current, api.merge(claim.path, wish))
+                body = api.replace(claim.path, _acquired(current, claim))
+                return Lease(api, claim, body, sent_at)
+            if holds_as_agent(current) and _requester_of(current) != claim.holder.identity:
+                request_patch = {"metadata": {"annotations": {WISH_ANNOTATION: claim.holder.identity}}}
+                watch.wrote(current, api.merge(claim.path, request_patch))
         except ApiConflict:
-            continue  # Another one was faster: look who it is.
+            continue  # Another process wrote first. Read the Lease again.
         except ApiNotFound as error:
             if current is None:
                 raise ApiError(f"namespace {claim.namespace} does not exist, so there is no Lease to take") from error
@@ -347,51 +357,55 @@ def acquire(
 
 
 class AgentTurn:
-    """One agent's tries to take the Lease: it never waits, and knows from one try to the next what it has seen."""
+    """An agent's non-blocking attempts to acquire the Lease. Tracks the Lease's state between attempts."""
 
     def __init__(self, api: Api, namespace: str, instance: str, *, pod: str, timing: Timing = AGENT_TIMING) -> None:
         self._api = api
         self._claim = Claim(namespace, instance, "", this_process(f"agent {pod}"), timing, by_agent=True)
         self._watch = _Watch(timing)
-        self._wish, self._wished_at = "", 0.0
-        self._seen: int | None = None
+        self._requester, self._requested_at = "", 0.0
+        self._last_transitions: int | None = None
 
     def take(self, *, after_others: bool) -> Lease | None:
-        """The Lease, where it is free and nobody wishes for it; None where it is not ours to take now.
+        """Acquire the Lease if it is free and no other process has requested it. Returns None otherwise.
 
-        `after_others` False: nor where anybody else has held it since this agent last did, or looked: who did has seen
-        what is wrong, and told it. Errors: those of the API; ApiNotFound where there is no Lease (see `ensure_lease`).
+        If `after_others` is false, also return None if another process has held the Lease since this agent's previous
+        attempt. That process has already observed and reported the problem.
+
+        Raises:
+            ApiNotFound: The Lease does not exist (see `ensure_lease`).
+            KubeError: Another API request failed.
         """
-        asked = time.monotonic()
+        sent_at = time.monotonic()
         current = self._api.get(self._claim.path)
-        free = self._watch.free(current) and not self._is_wished_for(current, asked)
-        seen, self._seen = self._seen, _transitions(current) if free else _HELD
-        if not free or not (after_others or seen in (None, self._seen)):
+        free = self._watch.free(current) and not self._is_requested(current, sent_at)
+        previous, self._last_transitions = self._last_transitions, _transitions(current) if free else _HELD
+        if not free or not (after_others or previous in (None, self._last_transitions)):
             return None
         try:
-            body = self._api.replace(self._claim.path, _taken(current, self._claim))
+            body = self._api.replace(self._claim.path, _acquired(current, self._claim))
         except ApiConflict:
             return None
-        self._seen = _transitions(body)
-        return Lease(self._api, self._claim, body, asked)
+        self._last_transitions = _transitions(body)
+        return Lease(self._api, self._claim, body, sent_at)
 
     @property
     def held_by_others(self) -> bool:
-        """Whether somebody else held it, or wished for it, at the last try."""
-        return self._seen == _HELD
+        """Whether another process held or had requested the Lease at the last attempt."""
+        return self._last_transitions == _HELD
 
-    def _is_wished_for(self, current: Object, now: float) -> bool:
-        wish = _wish_of(current)
-        if wish != self._wish:
-            self._wish, self._wished_at = wish, now
-        return bool(wish) and now - self._wished_at < WISH_KEPT_S
+    def _is_requested(self, current: Object, now: float) -> bool:
+        requester = _requester_of(current)
+        if requester != self._requester:
+            self._requester, self._requested_at = requester, now
+        return bool(requester) and now - self._requested_at < WISH_KEPT_S
 
 
 def ensure_lease(api: Api, namespace: str, instance: str, owner: str, *, architecture: str = CLUSTER) -> None:
-    """Makes the Lease, held by nobody, where there is none; agents do so too. Idempotent."""
+    """Create the Lease without a holder if it does not exist. Idempotent. Agents also call this."""
     claim = Claim(namespace, instance, owner, this_process("none"), Timing())
     if api.find(claim.path) is None:
-        body = _new(claim)
+        body = _new_lease(claim)
         body["metadata"]["annotations"].pop(HOLDER_ANNOTATION)
         body["metadata"]["labels"] = instance_labels(instance, architecture)
         body["spec"] = {"holderIdentity": "", "leaseDurationSeconds": claim.timing.duration_s, "leaseTransitions": 0}
@@ -400,15 +414,16 @@ def ensure_lease(api: Api, namespace: str, instance: str, owner: str, *, archite
 
 
 def holds_as_agent(lease: Object) -> bool:
-    """Whether the present holder is an agent, which gives way when it is asked."""
+    """Return whether the current holder is an agent, which releases the Lease on request."""
     agent = (lease["metadata"].get("annotations") or {}).get(AGENT_ANNOTATION)
     return bool(agent) and agent == (lease.get("spec") or {}).get("holderIdentity")
 
 
 def held_by(lease: Object) -> str:
-    """Who holds a Lease, as far as one look can tell; "" where nobody does, or who did has ended. For people alone.
+    """Return the holder's identity, or "" if there is no holder or it appears to be dead. For display only.
 
-    A holder that was killed stands in it until somebody else wants it, which may be days.
+    A killed holder stays in the Lease until another process acquires it, which may take days. This function therefore
+    estimates expiry from `renewTime` and the local wall clock.
     """
     spec: dict[str, Any] = lease.get("spec") or {}
     identity = str(spec.get("holderIdentity") or "")
@@ -417,18 +432,18 @@ def held_by(lease: Object) -> str:
     with suppress(ValueError):
         renewed = datetime.datetime.fromisoformat(str(spec.get("renewTime")))
         silent_s = (datetime.datetime.now(tz=datetime.UTC) - renewed).total_seconds()
-        if silent_s > float(spec.get("leaseDurationSeconds") or 0) + _CLOCKS_DIFFER_S:
+        if silent_s > float(spec.get("leaseDurationSeconds") or 0) + _MAX_CLOCK_SKEW_S:
             return ""
     return identity
 
 
 def _is_gone(lease: Object) -> bool:
-    """Whether the present holder is a process that has ended on this very machine."""
-    known = parse_holder((lease["metadata"].get("annotations") or {}).get(HOLDER_ANNOTATION))
-    return known is not None and known.identity == lease["spec"].get("holderIdentity") and known.is_gone()
+    """Return whether the current holder is a process on this machine that has died."""
+    holder = parse_holder((lease["metadata"].get("annotations") or {}).get(HOLDER_ANNOTATION))
+    return holder is not None and holder.identity == lease["spec"].get("holderIdentity") and holder.is_gone()
 
 
-def _wish_of(lease: Object) -> str:
+def _requester_of(lease: Object) -> str:
     return str((lease["metadata"].get("annotations") or {}).get(WISH_ANNOTATION) or "")
 
 
@@ -437,18 +452,18 @@ def _transitions(lease: Object) -> int:
 
 
 class _Watch:
-    """What one waiter has seen of a Lease that somebody else holds."""
+    """A waiter's record of the changes to a Lease that another process holds."""
 
     def __init__(self, timing: Timing) -> None:
         self._timing = timing
-        self._began = time.monotonic()
+        self._started_at = time.monotonic()
         self._version: object = None
-        self._changed_at = self._began
+        self._changed_at = self._started_at
         self._renewals = -1
-        self._told_at = float("-inf")
+        self._reported_at = float("-inf")
 
     def free(self, lease: Object) -> bool:
-        """Whether it may be taken now: released, its holder gone from this machine, or silent for its duration."""
+        """Return whether the Lease is released, held by a dead local process, or unchanged for its duration."""
         spec: dict[str, Any] = lease.get("spec") or {}
         if not spec.get("holderIdentity"):
             return True
@@ -458,31 +473,31 @@ class _Watch:
         if lease["metadata"].get("resourceVersion") != self._version:
             self._version = lease["metadata"].get("resourceVersion")
             self._changed_at, self._renewals = now, self._renewals + 1
-        stated = float(spec.get("leaseDurationSeconds") or self._timing.duration_s)
-        return now - self._changed_at >= min(stated, _MAX_TRUSTED_DURATION_S)
+        duration_s = float(spec.get("leaseDurationSeconds") or self._timing.duration_s)
+        return now - self._changed_at >= min(duration_s, _MAX_TRUSTED_DURATION_S)
 
     def wrote(self, before: Object, after: Object) -> None:
-        """Takes note of what the waiter itself wrote: that is no sign of life of the holder."""
+        """Record the waiter's own write, so that it is not mistaken for a renewal by the holder."""
         if before["metadata"].get("resourceVersion") == self._version:
             self._version = after["metadata"].get("resourceVersion")
 
     def wait(self, lease: Object, instance: str, progress: Callable[[str], None]) -> None:
-        """Waits a moment; raises LeaseHeld once patience is over and the holder has shown that it lives."""
+        """Sleep for one poll interval. Raises LeaseHeld after the timeout if the holder was seen to renew."""
         spec: dict[str, Any] = lease.get("spec") or {}
         holder, since = spec.get("holderIdentity"), spec.get("acquireTime")
         now = time.monotonic()
         patience_s = self._timing.agent_patience_s if holds_as_agent(lease) else self._timing.patience_s
-        if self._renewals > 0 and now - self._began >= patience_s:
-            stated = spec.get("leaseDurationSeconds")
+        if self._renewals > 0 and now - self._started_at >= patience_s:
+            duration_s = spec.get("leaseDurationSeconds")
             raise LeaseHeld(
                 f"instance {instance} is being worked on by {holder}, since {since}; its Lease was renewed just now "
-                f"({spec.get('renewTime')}) and runs {stated} s from each renewal",
+                f"({spec.get('renewTime')}) and runs {duration_s} s from each renewal",
                 remedy="Wait until that has ended, then run this again.",
             )
-        if now - self._told_at >= 1:
-            self._told_at = now
-            asked = " and was asked to give way" if holds_as_agent(lease) else ""
-            progress(f"waiting for {holder}, which holds {instance} since {since}{asked}")
+        if now - self._reported_at >= 1:
+            self._reported_at = now
+            suffix = " and was asked to give way" if holds_as_agent(lease) else ""
+            progress(f"waiting for {holder}, which holds {instance} since {since}{suffix}")
         time.sleep(self._timing.poll_s)
 
 
@@ -490,7 +505,7 @@ def _now() -> str:
     return datetime.datetime.now(tz=datetime.UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 
-def _new(claim: Claim) -> Object:
+def _new_lease(claim: Claim) -> Object:
     return {
         "apiVersion": "coordination.k8s.io/v1",
         "kind": "Lease",
@@ -505,13 +520,13 @@ def _new(claim: Claim) -> Object:
 
 
 def _annotations(claim: Claim) -> dict[str, str]:
-    """Of a Lease that is taken. An agent leaves the owner as it is."""
+    """Return the annotations to set on acquisition. An agent leaves the owner annotation unchanged."""
     owner = {OWNER_ANNOTATION: claim.owner} if claim.owner else {}
     agent = {AGENT_ANNOTATION: claim.holder.identity} if claim.by_agent else {}
     return {**owner, **agent, HOLDER_ANNOTATION: claim.holder.as_json()}
 
 
-def _taken(current: Object, claim: Claim) -> Object:
+def _acquired(current: Object, claim: Claim) -> Object:
     metadata = dict(current["metadata"])
     stale = (WISH_ANNOTATION, AGENT_ANNOTATION)
     kept: dict[str, str] = {k: v for k, v in (metadata.get("annotations") or {}).items() if k not in stale}

@@ -14,9 +14,9 @@ from valkeyctl.kube.errors import ApiConflict, ApiError, ApiNotFound, OwnedByOth
 from valkeyctl.kube.labels import OWNER_ANNOTATION, REVISION_ANNOTATION
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Whose objects are these? Server-side apply would adopt somebody else's without a word.
+# Owner checks. Without them, server-side apply would silently adopt another owner's objects.
 
-#: The plural names of what an instance is made of; anything else is looked up in the API's own list.
+#: The plural resource names of the kinds in an instance. Other kinds are looked up through API discovery.
 PLURALS: Mapping[str, str] = {
     "ConfigMap": "configmaps",
     "EndpointSlice": "endpointslices",
@@ -31,12 +31,12 @@ PLURALS: Mapping[str, str] = {
     "ServiceAccount": "serviceaccounts",
     "StatefulSet": "statefulsets",
 }
-_AT_ONCE = 4
+_MAX_PARALLEL = 4
 
 
 @dataclass(frozen=True, order=True)
 class Wanted:
-    """An object that an instance is going to write."""
+    """A reference to an object that an instance will write."""
 
     api_version: str
     kind: str
@@ -45,7 +45,7 @@ class Wanted:
 
 @dataclass(frozen=True)
 class Foreign:
-    """An object that exists and is not ours; `owner` is "" where it carries none."""
+    """An existing object that the instance does not own. `owner` is "" if it has no owner annotation."""
 
     wanted: Wanted
     owner: str
@@ -55,36 +55,38 @@ class Foreign:
 
 
 def foreign(wanted: Iterable[Wanted], found: Mapping[Wanted, Object], owners: Collection[str]) -> list[Foreign]:
-    """Those of `wanted` that exist in `found` and belong to none of `owners`. Pure."""
-    workloads = {one.name for one, item in found.items() if one.kind == "StatefulSet" and owner_of(item) in owners}
+    """Return the objects of `wanted` that exist in `found` and belong to none of `owners`.
+
+    A PVC without an owner annotation counts as owned if its StatefulSet is (see `made_for`).
+    """
+    workloads = {ref.name for ref, item in found.items() if ref.kind == "StatefulSet" and owner_of(item) in owners}
     result: list[Foreign] = []
-    for one in wanted:
-        known = found.get(one)
-        if known is not None:
-            owner = owner_of(known)
-            if owner not in owners and not (owner == "" and made_for(one, workloads)):
-                result.append(Foreign(one, owner))
+    for ref in wanted:
+        existing = found.get(ref)
+        if existing is not None:
+            owner = owner_of(existing)
+            if owner not in owners and not (owner == "" and made_for(ref, workloads)):
+                result.append(Foreign(ref, owner))
     return result
 
 
 def made_for(one: Wanted, workloads: Collection[str]) -> bool:
-    """Whether it is a claim of one of these StatefulSets, `<template>-<StatefulSet>-<ordinal>`.
+    """Return whether `one` is a PVC of one of these StatefulSets, named `<template>-<StatefulSet>-<ordinal>`.
 
-    Where a claim was deleted by hand, the StatefulSets' controller makes another one for the next Pod, and gives it no
-    owner.
+    If a PVC is deleted manually, the StatefulSet controller recreates it for the next Pod without an owner annotation.
     """
     workload, _, ordinal = one.name.partition("-")[2].rpartition("-")
     return one.kind == "PersistentVolumeClaim" and ordinal.isdecimal() and workload in workloads
 
 
 def owner_of(known: Object) -> str:
-    """The owner that an object carries, "" for none."""
+    """Return the object's owner annotation, or "" if it has none."""
     return str((known["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or "")
 
 
 def find(api: Api, namespace: str, wanted: Collection[Wanted]) -> dict[Wanted, Object]:
-    """Those of the wanted objects that exist, with their metadata: one request for each kind, a few at once."""
-    kinds = sorted({(one.api_version, one.kind) for one in wanted})
+    """Return the metadata of the wanted objects that exist. Lists each kind once, in parallel."""
+    kinds = sorted({(ref.api_version, ref.kind) for ref in wanted})
 
     def listed(kind: tuple[str, str]) -> dict[Wanted, Object]:
         path = path_of(kind[0], plural_of(api, *kind), namespace)
@@ -94,52 +96,54 @@ def find(api: Api, namespace: str, wanted: Collection[Wanted]) -> dict[Wanted, O
             return {}
         return {Wanted(*kind, str(item["metadata"]["name"])): item for item in items}
 
-    with ThreadPoolExecutor(max_workers=_AT_ONCE) as pool:
-        every = list(pool.map(listed, kinds))
+    with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
+        by_kind = list(pool.map(listed, kinds))
     names = set(wanted)
-    return {one: item for found in every for one, item in found.items() if one in names}
+    return {ref: item for found in by_kind for ref, item in found.items() if ref in names}
 
 
 def refuse_foreign(
     api: Api, namespace: str, wanted: Collection[Wanted], owners: Collection[str]
 ) -> Mapping[Wanted, Object]:
-    """Raises OwnedByOthers, naming each, where one of the objects exists and is not ours; else those that exist.
+    """Check that no wanted object belongs to another owner, and return those that exist. Read-only.
 
-    Writes nothing.
+    Raises OwnedByOthers, listing the objects that belong to none of `owners`.
     """
     found = find(api, namespace, wanted)
-    others = foreign(sorted(set(wanted)), found, owners)
-    if not others:
+    conflicts = foreign(sorted(set(wanted)), found, owners)
+    if not conflicts:
         return found
-    named = ", ".join(str(one) for one in others[:10]) + (f" and {len(others) - 10} more" if len(others) > 10 else "")
-    each = " ".join(f"{one.wanted.kind.lower()}/{one.wanted.name}" for one in others)
-    mine = next(iter(owners), "")
+    listing = ", ".join(str(conflict) for conflict in conflicts[:10]) + (
+        f" and {len(conflicts) - 10} more" if len(conflicts) > 10 else ""
+    )
+    arguments = " ".join(f"{conflict.wanted.kind.lower()}/{conflict.wanted.name}" for conflict in conflicts)
+    owner = next(iter(owners), "")
     raise OwnedByOthers(
-        f"namespace {namespace} already holds what this instance would write: {named}",
+        f"namespace {namespace} already holds what this instance would write: {listing}",
         remedy="Choose another name or namespace, or delete them. To hand them over on purpose, kubectl -n "
-        f"{namespace} annotate {each} --overwrite {OWNER_ANNOTATION}={mine}",
+        f"{namespace} annotate {arguments} --overwrite {OWNER_ANNOTATION}={owner}",
     )
 
 
 def remove_owned(api: Api, namespace: str, wanted: Collection[Wanted], owners: Collection[str]) -> list[Wanted]:
-    """Deletes those of the objects that exist and are one of the owners'; returns them. Idempotent.
+    """Delete the wanted objects that belong to one of `owners`, and return them. Idempotent.
 
-    Not those that are being deleted: they go when what they wait for, the Pods of a StatefulSet, has gone.
+    Terminating objects are skipped. They disappear once their dependents, such as a StatefulSet's Pods, are gone.
     """
     removed: list[Wanted] = []
-    for one, known in sorted(find(api, namespace, wanted).items(), key=lambda item: item[0]):
-        if owner_of(known) in owners and not terminating(known):
-            path = path_of(one.api_version, plural_of(api, one.api_version, one.kind), namespace, one.name)
-            if api.delete(path, uid=str(known["metadata"]["uid"])):
-                removed.append(one)
+    for ref, existing in sorted(find(api, namespace, wanted).items(), key=lambda item: item[0]):
+        if owner_of(existing) in owners and not terminating(existing):
+            path = path_of(ref.api_version, plural_of(api, ref.api_version, ref.kind), namespace, ref.name)
+            if api.delete(path, uid=str(existing["metadata"]["uid"])):
+                removed.append(ref)
     return removed
 
 
 def plural_of(api: Api, api_version: str, kind: str) -> str:
-    """The plural name under which the API serves a kind."""
-    known = PLURALS.get(kind)
-    if known:
-        return known
+    """Return the plural resource name of a kind. Raises ApiNotFound if the API server does not serve it."""
+    plural = PLURALS.get(kind)
+    if plural:
+        return plural
     root = f"/api/{api_version}" if "/" not in api_version else f"/apis/{api_version}"
     for resource in api.get(root).get("resources") or []:
         if resource.get("kind") == kind and "/" not in str(resource.get("name")):
@@ -148,90 +152,90 @@ def plural_of(api: Api, api_version: str, kind: str) -> str:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Whose fields are these? Server-side apply removes what is no longer declared only where nobody else owns it, too.
+# Field managers. Server-side apply removes an omitted field only if no other manager owns it.
 #
-# Pulumi's Kubernetes provider applies each object under a random name that stands in its state alone. Without that
-# state, or where it was killed before it wrote the name down, it takes another one, and the former would keep every
-# field in place for good.
+# Pulumi's Kubernetes provider applies each object under a random manager name that is stored only in Pulumi's state. If
+# that state is lost, or Pulumi is killed before saving the name, it picks a new one. The former manager would then keep
+# all its fields in place forever.
 
-_PULUMI = "pulumi-kubernetes-"
-#: What a former name keeps. Not nothing: to an object without any manager the API server adds one for all its fields.
+_PULUMI_MANAGER_PREFIX = "pulumi-kubernetes-"
+#: The one field that a former manager keeps. If an object had no manager, the API server would add one for all fields.
 _MARK: Object = {"f:metadata": {"f:annotations": {f"f:{OWNER_ANNOTATION}": {}}}}
 
-#: Fields of a StatefulSet: whoever declares all of it owns the first, and who did so last the second.
+#: StatefulSet fields. Every manager that applied the whole object owns the selector; the latest also owns the revision.
 _SELECTOR = ("f:spec", "f:selector")
 _REVISION = ("f:spec", "f:template", "f:metadata", "f:annotations", f"f:{REVISION_ANNOTATION}")
 
 
 def release_fields(api: Api, namespace: str, found: Mapping[Wanted, Object]) -> None:
-    """Has Pulumi's former names let go of the fields of these objects, none of which changes. Idempotent.
+    """Release the fields that Pulumi's former field managers own, without changing their values. Idempotent.
 
-    Only for objects that Pulumi has no state of. Errors: the API's.
+    Use this only for objects that are not in Pulumi's state. Raises KubeError if a request fails.
     """
-    for one, item in sorted(found.items(), key=lambda pair: pair[0]):
+    for ref, item in sorted(found.items(), key=lambda pair: pair[0]):
         managers: list[Object] = item["metadata"].get("managedFields") or []
-        released = [{**each, "fieldsV1": _MARK} if _is_pulumis(each) else each for each in managers]
+        released = [{**entry, "fieldsV1": _MARK} if _is_pulumi_manager(entry) else entry for entry in managers]
         if released != managers and not terminating(item):
-            path = path_of(one.api_version, plural_of(api, one.api_version, one.kind), namespace, one.name)
+            path = path_of(ref.api_version, plural_of(api, ref.api_version, ref.kind), namespace, ref.name)
             api.merge(path, {"metadata": {"managedFields": released}})
 
 
 def drop_former_fields(api: Api, namespace: str, workloads: Iterable[Object]) -> None:
-    """Takes out of StatefulSets what only a former name of Pulumi's still declares. Idempotent.
+    """Remove the StatefulSet fields that only a former Pulumi field manager owns. Idempotent.
 
-    Which name is a former one shows as soon as the Pod template has changed: the revision in it is the other's then.
-    Until that nothing differs. Errors: the API's.
+    A former manager is recognizable once the Pod template has changed, because it no longer owns the revision
+    annotation. Until then, the managers' fields do not differ. Raises KubeError if a request fails.
     """
-    for one in workloads:
-        name = str(one["metadata"]["name"])
-        managers: list[Object] = one["metadata"].get("managedFields") or []
-        whole = [each for each in managers if _is_pulumis(each) and _owns(each, _SELECTOR)]
-        former = [str(each["manager"]) for each in whole if not _owns(each, _REVISION)]
-        if len(former) == len(whole):
+    for workload in workloads:
+        name = str(workload["metadata"]["name"])
+        managers: list[Object] = workload["metadata"].get("managedFields") or []
+        full_managers = [entry for entry in managers if _is_pulumi_manager(entry) and _owns(entry, _SELECTOR)]
+        former = [str(entry["manager"]) for entry in full_managers if not _owns(entry, _REVISION)]
+        if len(former) == len(full_managers):
             continue
-        nothing: Object = {
+        minimal: Object = {
             "apiVersion": "apps/v1",
             "kind": "StatefulSet",
             "metadata": {"name": name, "namespace": namespace},
         }
-        # These can't be taken out, and the present name may not declare them: Pulumi leaves out what it is to ignore.
-        if claims := one["spec"].get("volumeClaimTemplates"):
-            nothing["spec"] = {"volumeClaimTemplates": claims}
+        # `volumeClaimTemplates` is immutable, and the current manager may not own it: Pulumi omits ignored fields.
+        if claims := workload["spec"].get("volumeClaimTemplates"):
+            minimal["spec"] = {"volumeClaimTemplates": claims}
         for manager in former:
-            api.apply(path_of("apps/v1", "statefulsets", namespace, name), nothing, manager=manager)
+            api.apply(path_of("apps/v1", "statefulsets", namespace, name), minimal, manager=manager)
 
 
 def _owns(manager: Object, field: Iterable[str]) -> bool:
-    found: Object | None = manager.get("fieldsV1")
+    fields: Object | None = manager.get("fieldsV1")
     for key in field:
-        found = (found or {}).get(key)
-    return found is not None
+        fields = (fields or {}).get(key)
+    return fields is not None
 
 
-def _is_pulumis(manager: Object) -> bool:
-    return manager.get("operation") == "Apply" and str(manager.get("manager")).startswith(_PULUMI)
+def _is_pulumi_manager(manager: Object) -> bool:
+    return manager.get("operation") == "Apply" and str(manager.get("manager")).startswith(_PULUMI_MANAGER_PREFIX)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What is being deleted and is to be written again: it must be gone first.
+# Terminating objects, which must be gone before they are recreated.
 #
-# The API server takes a change of an object that is on its way out, and then lets go of the object: a StatefulSet,
-# which waits for its Pods to stop, would be "made" by such a write and gone a moment later.
+# The API server accepts an update to a terminating object and still deletes it. A StatefulSet that is waiting for its
+# Pods to stop would appear to be created, and disappear a moment later.
 
-#: Longer than a server with a disk may take to stop, by its Pod's grace period.
+#: Longer than the termination grace period of a server with a volume.
 GONE_WAIT_S = 180.0
 _POLL_S = 0.5
 
 
 def leaving(found: Mapping[Wanted, Object]) -> list[Wanted]:
-    """Those that are being deleted, in their order. Pure.
+    """Return the terminating objects, sorted.
 
-    A claim that the Pods of a StatefulSet still use goes only with the Pod, and so isn't waited for: it's the roll that
-    lets it go.
+    PVCs of the StatefulSets in `found` are excluded. Such a PVC is deleted only with its Pod, so the rolling update has
+    to release it.
     """
-    workloads = {one.name for one in found if one.kind == "StatefulSet"}
-    going = [one for one, item in found.items() if terminating(item)]
-    return sorted(one for one in going if not made_for(one, workloads))
+    workloads = {ref.name for ref in found if ref.kind == "StatefulSet"}
+    deleting = [ref for ref, item in found.items() if terminating(item)]
+    return sorted(ref for ref in deleting if not made_for(ref, workloads))
 
 
 def wait_until_gone(
@@ -241,22 +245,22 @@ def wait_until_gone(
     progress: Callable[[str], None],
     wait_s: float = GONE_WAIT_S,
 ) -> None:
-    """Waits until none of the objects is being deleted any more, and tells what is waited for. Writes nothing.
+    """Wait until none of the objects is terminating, and report progress. Read-only.
 
-    `found`: what there was a moment ago; only where something of it goes is the API server asked again.
-    Errors: ApiError where that takes longer than `wait_s` seconds. Idempotent.
+    `found` is a recent result of `find`. The API server is polled only if it contains a terminating object. Raises
+    ApiError after `wait_s` seconds.
     """
     deadline = time.monotonic() + wait_s
-    while rest := leaving(found):
-        named = ", ".join(f"{one.kind} {one.name}" for one in rest[:4]) + (" …" if len(rest) > 4 else "")
+    while remaining := leaving(found):
+        listing = ", ".join(f"{ref.kind} {ref.name}" for ref in remaining[:4]) + (" …" if len(remaining) > 4 else "")
         if time.monotonic() >= deadline:
             raise ApiError(
-                f"still being deleted after {wait_s:.0f} s, and to be made anew: {named}",
+                f"still being deleted after {wait_s:.0f} s, and to be made anew: {listing}",
                 where=f"namespace {namespace}",
                 remedy=f"See what keeps it: `kubectl -n {namespace} get pods -o wide` shows Pods that don't stop (of a "
                 "node that is gone for good, `kubectl delete node` frees them). Then run it again.",
             )
-        progress(f"waiting until it is gone, as it is still being deleted: {named}")
+        progress(f"waiting until it is gone, as it is still being deleted: {listing}")
         time.sleep(_POLL_S)
         found = find(api, namespace, list(found))
 

@@ -13,39 +13,41 @@ from valkeyctl.kube.client import age_s
 from valkeyctl.kube.labels import SENTINEL_CONTAINER, SERVER_CONTAINER
 from valkeyctl.kube.pods import NO_WORKLOAD, NODE_LOST, NOT_SELECTED, OUT_OF_MEMORY, SCALED_DOWN, TERMINATING, PodFacts
 
-_UNTOLD_S = 60.0
-"""So long a Pod may take to get a node before it is told where to look."""
+_PENDING_GRACE_S = 60.0
+"""Seconds that a Pod may stay unscheduled without a reason before the advice includes it."""
 _NAMES_SHOWN = 6
 _CAUSES_SHOWN = 4
-#: An image that can't be had shows these in turn, a moment each.
+#: A Pod whose image cannot be pulled alternates between these reasons, so they count as one cause.
 _IMAGE_REASONS = frozenset({"ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"})
-#: What makes equal messages differ: the names of Pods and StatefulSets, their ids, and how long something is put off.
-_OWN = re.compile(r"-s\d+(-\d+)?\b|pod=\S+|\b\d+(m|s)(\d+s)?\b|\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\b")
-#: What the scheduler says of a Pod whose claims get no volume: no such class, none by default, or too little space.
+#: The parts that differ between otherwise equal messages: Pod and StatefulSet names, UIDs and backoff durations.
+_VARIABLE_PARTS = re.compile(
+    r"-s\d+(-\d+)?\b|pod=\S+|\b\d+(m|s)(\d+s)?\b|\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\b"
+)
+#: Scheduler messages for a PVC without a volume: unknown StorageClass, no default class, or too little capacity.
 _NO_VOLUME = re.compile("unbound (immediate )?PersistentVolumeClaims|persistent volumes to bind|enough free storage")
-#: What it says of one whose volume is in a zone, or on a node, where no node takes the Pod.
+#: Scheduler messages for a volume whose zone or node has no place for the Pod.
 _VOLUME_ELSEWHERE = re.compile("volume node affinity|PersistentVolume's node affinity|no available volume zone")
-_STARTS_NOT = frozenset({"CrashLoopBackOff", "RunContainerError", "CreateContainerError", "Error", OUT_OF_MEMORY})
+_CRASH_REASONS = frozenset({"CrashLoopBackOff", "RunContainerError", "CreateContainerError", "Error", OUT_OF_MEMORY})
 
 
 def trouble(facts: Sequence[PodFacts]) -> list[str]:
-    """One line for each cause, with the Pods that share it: `sessions-s0-0, sessions-s1-0: ErrImagePull (…)`."""
-    return [_line(same) for same in _by_cause(facts)]
+    """Return one line per cause with the affected Pods: `sessions-s0-0, sessions-s1-0: ErrImagePull (…)`."""
+    return [_describe_group(group) for group in _by_cause(facts)]
 
 
 def with_pods(what: str, lines: Sequence[str]) -> str:
-    """`what`, and after it the lines of `trouble`: `Pods can't start. Pods: sessions-s0-0: ErrImagePull (…)`."""
+    """Append the lines of `trouble` to a message: `Pods can't start. Pods: sessions-s0-0: ErrImagePull (…)`."""
     return f"{what}. Pods: {'; '.join(lines)}" if lines else what
 
 
 def pod_conditions(facts: Sequence[PodFacts]) -> tuple[Condition, ...]:
-    """PodsScheduled, PodsStarted and PodsOutdated; each names the Pods and what Kubernetes says of them."""
+    """Return the conditions PodsScheduled, PodsStarted and PodsOutdated, with the affected Pods and the causes."""
     unscheduled = [f for f in facts if not f.scheduled]
     unstarted = [f for f in facts if f.scheduled and (f.reason == NODE_LOST or f.terminating or not f.started)]
     outdated = [f.pod for f in facts if f.outdated]
-    nowhere = "PodAbsent" if all(f.phase == "Absent" for f in unscheduled) else "PodUnschedulable"
+    fallback_reason = "PodAbsent" if all(f.phase == "Absent" for f in unscheduled) else "PodUnschedulable"
     return (
-        _condition("PodsScheduled", unscheduled, nowhere),
+        _condition("PodsScheduled", unscheduled, fallback_reason),
         _condition("PodsStarted", unstarted, "ContainersNotRunning"),
         Condition(
             "PodsOutdated",
@@ -57,87 +59,89 @@ def pod_conditions(facts: Sequence[PodFacts]) -> tuple[Condition, ...]:
 
 
 def pending_roll(facts: Sequence[PodFacts]) -> tuple[str, ...]:
-    """What an `up` does about Pods that are older than their template; nothing where there are none."""
-    older = [fact for fact in facts if fact.outdated]
-    return (f"replace the Pods that are older than their template: {_names(older)}",) if older else ()
+    """Describe the rolling update that `pulumi up` would perform, or return () if no Pod is outdated."""
+    outdated = [fact for fact in facts if fact.outdated]
+    return (f"replace the Pods that are older than their template: {_names(outdated)}",) if outdated else ()
 
 
 def advice(facts: Sequence[PodFacts]) -> list[str]:
-    """What a person can do about each cause, without repeating itself; nothing where waiting is all there is."""
-    causes = [line for same in _by_cause(facts) for line in _advice(same)]
+    """Return the suggested fixes for the Pods' problems, without duplicates. Empty if the only option is to wait."""
+    causes = [line for group in _by_cause(facts) for line in _advice(group)]
     causes += [
         f"see what {fact.pod} waits for: `kubectl -n {fact.namespace} describe pod/{fact.pod}`, and "
         f"`pvc/data-{fact.pod}` where it has a volume"
-        for fact in [one for one in facts if _waits_untold(one)][:1]
+        for fact in [candidate for candidate in facts if _pending_without_reason(candidate)][:1]
     ]
-    # What runs again shows no cause, and is killed again.
-    return list(dict.fromkeys([*causes, *(_more_memory(fact) for fact in facts if fact.killed)]))
+    # A container that restarted after an OOM kill has no current reason, but is likely to be killed again.
+    return list(dict.fromkeys([*causes, *(_memory_advice(fact) for fact in facts if fact.killed)]))
 
 
-def _waits_untold(fact: PodFacts) -> bool:
-    """Whether a Pod gets no node, and doesn't say why: so it is where its volume is being made, or can't be."""
-    waits = fact.phase == "Pending" and not fact.scheduled and not fact.reason and bool(fact.made_at)
-    return waits and age_s(fact.made_at) > _UNTOLD_S
+def _pending_without_reason(fact: PodFacts) -> bool:
+    """Return whether a Pod has long been unscheduled without a reason, as when its volume is not yet provisioned."""
+    pending = fact.phase == "Pending" and not fact.scheduled and not fact.reason and bool(fact.made_at)
+    return pending and age_s(fact.made_at) > _PENDING_GRACE_S
 
 
 def remarks(fact: PodFacts) -> list[str]:
-    """What is to be told of the Pod of a server that answers, for a table that names the Pod."""
+    """Return the remarks for the status table about a Pod whose server responds."""
     return [*filter(None, (fact.reason, fact.killed)), *(["old Pod template"] if fact.outdated else [])]
 
 
 def logs_to_read(facts: Sequence[PodFacts], outcomes: Mapping[Member, object]) -> list[str]:
-    """Where a person sees why servers don't run, or don't listen, with whose Pods Kubernetes sees nothing wrong.
+    """Return `kubectl logs` hints for Pods that Kubernetes reports no problem with, but that are not listening.
 
-    `outcomes`: what asking each of them has shown.
+    `outcomes` is the result of querying each member.
     """
-    asked = [(fact, outcomes.get(fact.member)) for fact in facts if not fact.reason]
-    silent = [fact for fact, told in asked if isinstance(told, Unreachable) and told.why is Why.NOT_LISTENING]
+    with_outcome = [(fact, outcomes.get(fact.member)) for fact in facts if not fact.reason]
+    not_listening = [
+        fact for fact, outcome in with_outcome if isinstance(outcome, Unreachable) and outcome.why is Why.NOT_LISTENING
+    ]
     return [
-        f"see why: `kubectl -n {one.namespace} logs {one.pod} -c "
-        f"{SENTINEL_CONTAINER if _is_sentinel(one) else SERVER_CONTAINER}`"
-        for one in silent[:_CAUSES_SHOWN]
+        f"see why: `kubectl -n {pod.namespace} logs {pod.pod} -c "
+        f"{SENTINEL_CONTAINER if _is_sentinel(pod) else SERVER_CONTAINER}`"
+        for pod in not_listening[:_CAUSES_SHOWN]
     ]
 
 
 def why_silent(fact: PodFacts, outcome: object) -> str:
-    """Why a Pod's server tells nothing, for a table that names the Pod. `outcome`: what asking it has shown."""
+    """Return why a Pod's server did not respond, for the status table. `outcome` is the result of querying it."""
     if fact.reason:
-        # One word for each: the conditions say more, and once for all that share it.
+        # The conditions give the details, once for all Pods with the same cause.
         return fact.reason
     if isinstance(outcome, Unreachable):
-        told = outcome.cause or outcome.detail
-        return f"{told}; {fact.killed}" if fact.killed else told
+        cause = outcome.cause or outcome.detail
+        return f"{cause}; {fact.killed}" if fact.killed else cause
     return f"Pod is {fact.phase}"
 
 
 def _advice(same: Sequence[PodFacts]) -> Iterator[str]:
     fact = same[0]
     if fact.reason in _IMAGE_REASONS:
-        named = f"{_image_setting(fact)}: {fact.image}" if fact.image else _image_setting(fact)
-        yield f"check {named} (its name, its tag, and that the nodes reach the registry)"
+        setting = f"{_image_setting(fact)}: {fact.image}" if fact.image else _image_setting(fact)
+        yield f"check {setting} (its name, its tag, and that the nodes reach the registry)"
     elif fact.reason == NODE_LOST:
-        for node in sorted({one.node for one in same}):
+        for node in sorted({pod.node for pod in same}):
             yield f"bring node {node} back; where it is gone for good, `kubectl delete node {node}` frees its Pods"
     elif fact.reason in (SCALED_DOWN, NO_WORKLOAD):
-        yield from _advice_on_the_workload(fact)
+        yield from _statefulset_advice(fact)
     elif fact.reason == NOT_SELECTED:
-        labels, pods = " ".join(fact.lacks), " ".join(one.pod for one in same)
+        labels, pods = " ".join(fact.lacks), " ".join(pod.pod for pod in same)
         command = f"kubectl -n {fact.namespace} label --overwrite pod {pods} {labels}"
         yield f"put that back: `{command}`; `pulumi up` does it, too, where it may `patch` Pods"
     elif fact.reason == "PodUnschedulable":
-        yield from _advice_on_room(fact)
+        yield from _scheduling_advice(fact)
     elif fact.reason == "CreateContainerConfigError":
         yield "make what is named here (a Secret, a ConfigMap, a key of it)"
     elif fact.reason == "FailedCreate" and "exceeded quota" in fact.message:
         yield f"raise the quota (`kubectl -n {fact.namespace} describe quota`), or declare less"
     elif fact.reason == TERMINATING:
-        yield from _advice_on_the_overdue(same)
-    elif fact.reason in _STARTS_NOT:
-        yield _advice_on_a_crash(fact)
+        yield from _termination_advice(same)
+    elif fact.reason in _CRASH_REASONS:
+        yield _crash_advice(fact)
 
 
-def _advice_on_the_workload(fact: PodFacts) -> Iterator[str]:
-    """Of a StatefulSet that somebody has scaled, or deleted."""
+def _statefulset_advice(fact: PodFacts) -> Iterator[str]:
+    """Yield advice for a StatefulSet that was scaled down or deleted outside Pulumi."""
     yield "run `pulumi up --refresh`: it puts back what is declared"
     if fact.orphaned:
         yield "leave the Pods that are still there as they are: they are taken up again, with their data"
@@ -145,9 +149,9 @@ def _advice_on_the_workload(fact: PodFacts) -> Iterator[str]:
         yield "what had no volumes comes back empty, which takes `allowDataLoss: true` where no copy is left"
 
 
-def _advice_on_the_overdue(same: Sequence[PodFacts]) -> Iterator[str]:
-    """Of Pods that are to end: most do so by themselves, in their time."""
-    for fact in [one for one in same if one.overdue][:1]:
+def _termination_advice(same: Sequence[PodFacts]) -> Iterator[str]:
+    """Yield advice for the first Pod that is stuck terminating. Pods that are not overdue need none."""
+    for fact in [pod for pod in same if pod.overdue][:1]:
         kubectl = f"`kubectl -n {fact.namespace}"
         yield (
             f"see what keeps it from ending: {kubectl} describe pod {fact.pod}`; once its server surely doesn't run "
@@ -155,16 +159,16 @@ def _advice_on_the_overdue(same: Sequence[PodFacts]) -> Iterator[str]:
         )
 
 
-def _advice_on_a_crash(fact: PodFacts) -> str:
+def _crash_advice(fact: PodFacts) -> str:
     if fact.out_of_memory:
-        # Its log ends in the middle, and says nothing of it.
-        return _more_memory(fact)
+        # The log of an OOM-killed container ends abruptly and does not show the cause.
+        return _memory_advice(fact)
     container = f" -c {fact.container}" if fact.container else ""
     return f"see why: `kubectl -n {fact.namespace} logs {fact.pod}{container} --previous`"
 
 
-def _more_memory(fact: PodFacts) -> str:
-    """What a container takes that was killed for want of memory."""
+def _memory_advice(fact: PodFacts) -> str:
+    """Return the advice for an OOM-killed container."""
     if _is_sentinel(fact):
         return "declare more memory under the Sentinels' `resources.limits`"
     if fact.container not in ("", SERVER_CONTAINER):
@@ -172,13 +176,13 @@ def _more_memory(fact: PodFacts) -> str:
     return "declare more memory under `resources.limits`, or a smaller `config.maxmemory`"
 
 
-def _advice_on_room(fact: PodFacts) -> Iterator[str]:
-    """What a Pod that has no node lacks: a volume, a node where its volume is, or room."""
+def _scheduling_advice(fact: PodFacts) -> Iterator[str]:
+    """Yield advice for an unschedulable Pod, which lacks a volume, a node that can mount it, or resources."""
     lacks_volume = _NO_VOLUME.search(fact.message) is not None
     if lacks_volume:
-        whose = "the Sentinels' " if _is_sentinel(fact) else ""
+        scope = "the Sentinels' " if _is_sentinel(fact) else ""
         yield (
-            f"name a storage class that the cluster has under {whose}`persistence.storageClassName` (without it the "
+            f"name a storage class that the cluster has under {scope}`persistence.storageClassName` (without it the "
             "cluster needs a default one), and a `persistence.size` that it can give; "
             f"`kubectl -n {fact.namespace} describe pvc` says why there is no volume"
         )
@@ -194,7 +198,7 @@ def _advice_on_room(fact: PodFacts) -> Iterator[str]:
 
 def _image_setting(fact: PodFacts) -> str:
     if _is_sentinel(fact):
-        # Its place differs between Sentinels of the instance's own and a set for several.
+        # The setting's path differs between an instance's own Sentinels and a shared set.
         return "the Sentinels' `image`"
     return "`image`" if fact.container in ("", SERVER_CONTAINER) else "`agent.image`"
 
@@ -214,13 +218,13 @@ def _by_cause(facts: Sequence[PodFacts]) -> list[list[PodFacts]]:
 def _cause(fact: PodFacts) -> tuple[str, ...]:
     if fact.reason in _IMAGE_REASONS and fact.image:
         return ("image", fact.container, fact.image)
-    return (fact.reason, fact.container, _OWN.sub("", fact.message))
+    return (fact.reason, fact.container, _VARIABLE_PARTS.sub("", fact.message))
 
 
-def _line(same: Sequence[PodFacts]) -> str:
-    # Of an image that can't be had the registry's own words say most, and that it is put off least.
-    said = next((one for one in same if one.reason != "ImagePullBackOff"), same[0])
-    return f"{_names(same)}: {said.reason}{f' ({said.message})' if said.message else ''}"
+def _describe_group(same: Sequence[PodFacts]) -> str:
+    # Prefer the registry's error message to the uninformative one of ImagePullBackOff.
+    representative = next((fact for fact in same if fact.reason != "ImagePullBackOff"), same[0])
+    return f"{_names(same)}: {representative.reason}{f' ({representative.message})' if representative.message else ''}"
 
 
 def _names(facts: Sequence[PodFacts]) -> str:
@@ -232,8 +236,8 @@ def _names(facts: Sequence[PodFacts]) -> str:
 def _condition(kind: str, failing: Sequence[PodFacts], fallback: str) -> Condition:
     if not failing:
         return Condition(kind, Status.TRUE, "AllPods")
-    silent = [fact for fact in failing if not fact.reason]
-    lines = [*trouble(failing), *([_names(silent)] if silent else [])]
+    unexplained = [fact for fact in failing if not fact.reason]
+    lines = [*trouble(failing), *([_names(unexplained)] if unexplained else [])]
     first = next((fact.reason for fact in failing if fact.reason), fallback)
     more = f"; and {len(lines) - _CAUSES_SHOWN} more causes" if len(lines) > _CAUSES_SHOWN else ""
     return Condition(kind, Status.FALSE, first, "; ".join(lines[:_CAUSES_SHOWN]) + more)

@@ -1,4 +1,4 @@
-"""The state of an instance's Pods."""
+"""The state of an instance's Pods according to Kubernetes, including why a Pod is missing or not running."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from valkeyctl.kube.errors import ApiForbidden
 from valkeyctl.kube.labels import REVISION_ANNOTATION, ZONE_LABEL, workload_name
 
 NO_WORKLOAD = "NoStatefulSet"
-#: The StatefulSet asks for fewer Pods than are declared: somebody has scaled it.
+#: The StatefulSet was scaled below the desired number of Pods.
 SCALED_DOWN = "ScaledDown"
-#: The Pod is there, and lacks a label by which its StatefulSet selects it: that has let go of it.
+#: The Pod exists, but its StatefulSet has released it because it lacks a selector label.
 NOT_SELECTED = "NotSelected"
-#: No node has room for the Pod, or a quota has none.
+#: The reasons that can indicate insufficient node capacity or quota.
 NO_ROOM = ("PodUnschedulable", "FailedCreate")
-#: Waiting reasons that no waiting heals: somebody has to correct the image, the Secret or the configuration.
+#: The reasons that waiting does not resolve. A user must correct the image, the Secret or the configuration.
 STUCK_REASONS = frozenset(
     {
         NO_WORKLOAD,
@@ -39,33 +39,42 @@ STUCK_REASONS = frozenset(
     }
 )
 
-#: What Kubernetes calls a container that took more memory than its limit, or than its node had.
+#: The termination reason of a container that exceeded its memory limit or its node's memory.
 OUT_OF_MEMORY = "OOMKilled"
 TERMINATING = "Terminating"
-#: No node says anything of the Pod any more: what its status tells is what was true before.
+#: The Pod's node has stopped reporting, so the Pod's status is stale.
 NODE_LOST = "NodeNotReady"
-_LINE = 300
-#: Before what a server logs: its process, its role, and when.
-_STAMP = re.compile(r"^\d+:[A-Z] .*?\d\d:\d\d:\d\d\.\d+ [*#.-] ")
+_MAX_MESSAGE_LENGTH = 300
+#: The prefix of a Valkey log line: PID, role, timestamp and level.
+_LOG_PREFIX = re.compile(r"^\d+:[A-Z] .*?\d\d:\d\d:\d\d\.\d+ [*#.-] ")
 _OVERDUE_S = 60.0
-"""So long after its time a Pod that is to end counts as stuck. By two clocks, which may differ a little."""
-_LATELY_S = 3600.0
-"""For so long it is told that a container was killed that runs again."""
+"""Seconds past its `deletionTimestamp` after which a terminating Pod counts as stuck. Allows for clock skew."""
+_RECENT_OOM_S = 3600.0
+"""Seconds for which an OOM kill is still reported after the container has restarted."""
 
 
 @dataclass(frozen=True)
 class PodFacts:
-    """One member as Kubernetes sees it.
+    """The state of one member's Pod according to Kubernetes.
 
-    `phase` is the Pod's, "Absent" where its StatefulSet has none. `reason` is one word, "" when nothing is wrong;
-    `message` one line. `outdated`: its template is older than its StatefulSet's. `started`: all its containers run;
-    `server_runs`: the server's does. `revision`: of the declared template that it is made by, and `newest` that of its
-    StatefulSet, "" where that tells none. `uid` tells it from another Pod of the same name. `zone`: its node's, where
-    the Pod tells it. `lacks`: of a Pod that is there and that its StatefulSet doesn't select, the labels by which it
-    would, each as `name=value`. `overdue`: it is terminating, and should have ended a while ago. `killed`: when, and
-    how often, its `container`, which runs again, was lately killed for want of memory. `made_at`: when the Pod was, as
-    Kubernetes writes times. `orphaned`: it is there without its StatefulSet, see `orphans`.
-    `out_of_memory`: the container that `reason` refers to last terminated with the reason OOMKilled.
+    Attributes:
+        phase: The Pod's phase, or "Absent" if its StatefulSet has no such Pod.
+        zone: The zone of its node, if the Pod has the zone label.
+        started: All containers are running.
+        outdated: The Pod was created from an older template than the StatefulSet's current one.
+        reason: A CamelCase reason for the Pod's problem, or "" if there is none.
+        message: A one-line description of the problem.
+        uid: The UID, which distinguishes Pods of the same name.
+        server_runs: The server container is running.
+        container: The container that `reason` or `killed` refers to. `image` is its image.
+        revision: The Pod's revision annotation, or "".
+        newest: The revision annotation of the StatefulSet's template, or "".
+        lacks: The selector labels that the Pod lacks, each as `name=value`, if its StatefulSet has released it.
+        overdue: The Pod is still terminating well after its grace period.
+        killed: The time and restart count of a recent OOM kill, if the container is running again.
+        made_at: The Pod's `creationTimestamp`.
+        orphaned: The Pod exists without its StatefulSet. See `workloads.with_orphans`.
+        out_of_memory: The container that `reason` refers to last terminated with the reason OOMKilled.
     """
 
     member: Member
@@ -96,12 +105,12 @@ class PodFacts:
 
     @property
     def stuck(self) -> bool:
-        """Whether waiting alone will not help."""
+        """Whether the Pod has a problem that waiting does not resolve."""
         return self.reason in STUCK_REASONS
 
 
 def pod_facts(directory: Directory | NamedDirectory, members: Iterable[Member]) -> list[PodFacts]:
-    """The facts of the given members, in their order. Errors: those of the API."""
+    """Read the Pod state of each member, in the given order. Raises KubeError if a request fails."""
     pods = {directory.member_of(pod): pod for pod in directory.pods()}
     workloads = {str(w["metadata"]["name"]): w for w in directory.workloads()}
     members = list(members)
@@ -119,26 +128,26 @@ def pod_facts(directory: Directory | NamedDirectory, members: Iterable[Member]) 
 
 
 def sentinel_facts(directory: SentinelDirectory, declared: Sequence[Sentinel]) -> list[PodFacts]:
-    """The facts of the declared Sentinels, in their order. Errors: those of the API."""
+    """Read the Pod state of each desired Sentinel, in the given order. Raises KubeError if a request fails."""
     workload, name = directory.workload(), directory.set_name
     pods = {directory.member_of(pod): pod for pod in directory.pods()}
     missing = _Missing(directory.api, directory.namespace, declared)
     return [
-        facts_of(one, pods[one], workload)
-        if one in pods
-        else missing.facts_of(one, f"{name}-{one.ordinal}", name, workload)
-        for one in declared
+        facts_of(sentinel, pods[sentinel], workload)
+        if sentinel in pods
+        else missing.facts_of(sentinel, f"{name}-{sentinel.ordinal}", name, workload)
+        for sentinel in declared
     ]
 
 
 def facts_of(member: Member, pod: Object, workload: Object | None) -> PodFacts:
-    """The facts that one Pod tells. Pure, but for the clock."""
+    """Derive the state of an existing Pod from the Pod and its StatefulSet. Sends no request."""
     metadata, status = pod["metadata"], pod.get("status") or {}
     conditions = {c.get("type"): c for c in status.get("conditions") or []}
     containers = list(status.get("containerStatuses") or [])
-    found = _trouble(status, conditions, [*(status.get("initContainerStatuses") or []), *containers])
+    problem = _find_problem(status, conditions, [*(status.get("initContainerStatuses") or []), *containers])
     node = str((pod.get("spec") or {}).get("nodeName") or "")
-    reason, message = found.reason, found.message
+    reason, message = problem.reason, problem.message
     if terminating(pod):
         reason = TERMINATING
     if _is_lost(pod, conditions):
@@ -158,49 +167,50 @@ def facts_of(member: Member, pod: Object, workload: Object | None) -> PodFacts:
         message=message,
         uid=str(metadata.get("uid") or ""),
         server_runs=server_runs(status),
-        container=found.container,
-        image=_image_of(pod, found.container),
+        container=problem.container,
+        image=_image_of(pod, problem.container),
         revision=_revision_of(metadata),
         newest=_revision_of(((workload or {}).get("spec") or {}).get("template", {}).get("metadata") or {}),
         namespace=str(metadata.get("namespace") or ""),
-        # The time in it is that by which the Pod was to be gone.
+        # `deletionTimestamp` is the end of the grace period.
         overdue=terminating(pod) and age_s(metadata["deletionTimestamp"]) > _OVERDUE_S,
-        killed="" if reason else found.killed,
+        killed="" if reason else problem.killed,
         made_at=str(metadata.get("creationTimestamp") or ""),
-        out_of_memory=found.out_of_memory,
+        out_of_memory=problem.out_of_memory,
     )
 
 
 class Way(NamedTuple):
-    """How the agent of a Pod knows who the primary is. `architecture` is "" for a Pod that doesn't tell."""
+    """The failover mode that a Pod's agent is configured for. `architecture` is "" if the Pod does not specify it."""
 
     architecture: str
     by_lease: bool
 
     @property
     def ignores_leases(self) -> bool:
-        """Whether it is sure that the agent neither keeps nor takes the Lease."""
+        """Whether the agent is known to neither renew nor acquire the primary Lease."""
         return bool(self.architecture) and not self.by_lease
 
 
 def decided_by(directory: Directory) -> Mapping[Member, Way]:
-    """How the agent of each of a dataset's Pods knows who the primary is.
+    """Read the failover mode of each Pod in a replication group from its environment variables.
 
-    That is in a Pod's template, so it differs between Pods while the architecture changes. Errors: those of the API.
+    The mode is part of the Pod template, so Pods differ during a change of architecture. Raises KubeError if the
+    request fails.
     """
-    found: dict[Member, Way] = {}
+    modes: dict[Member, Way] = {}
     for pod in directory.pods():
         member = directory.member_of(pod)
         if member is not None:
             containers = (pod.get("spec") or {}).get("containers") or []
-            told = {one.get("name"): one.get("value") for c in containers for one in c.get("env") or []}
-            by_lease = bool(told.get("VALKEY_AUTOMATIC_FAILOVER"))
-            found[member] = Way(str(told.get("VALKEY_ARCHITECTURE") or ""), by_lease)
-    return found
+            env = {variable.get("name"): variable.get("value") for c in containers for variable in c.get("env") or []}
+            by_lease = bool(env.get("VALKEY_AUTOMATIC_FAILOVER"))
+            modes[member] = Way(str(env.get("VALKEY_ARCHITECTURE") or ""), by_lease)
+    return modes
 
 
 def on_lost_nodes(facts: Iterable[PodFacts], nodes: Iterable[Object]) -> list[PodFacts]:
-    """The facts, with those nodes' word for it that aren't ready: only then is it known why. Pure."""
+    """Return the facts with `NODE_LOST` and the node's own message for each Pod on a NotReady node."""
     lost = dict(_lost_nodes(nodes))
     return [
         replace(fact, reason=NODE_LOST, message=lost[fact.node], container="", image="", killed="")
@@ -214,21 +224,21 @@ def _lost_nodes(nodes: Iterable[Object]) -> Iterable[tuple[str, str]]:
     for node in nodes:
         conditions = (node.get("status") or {}).get("conditions") or []
         ready: Mapping[str, Any] = next((c for c in conditions if c.get("type") == "Ready"), {})
-        # A node that says nothing of it is no lost one.
+        # A node without a Ready condition does not count as lost.
         if ready and ready.get("status") != "True":
             name, since = str(node["metadata"]["name"]), ready.get("lastTransitionTime")
-            told = _line(ready.get("message")).rstrip(".")
+            message = _one_line(ready.get("message")).rstrip(".")
             yield (
                 name,
-                f"node {name} is NotReady" + (f" since {since}" if since else "") + (f": {told}" if told else ""),
+                f"node {name} is NotReady" + (f" since {since}" if since else "") + (f": {message}" if message else ""),
             )
 
 
 def _is_lost(pod: Object, conditions: Mapping[Any, Any]) -> bool:
-    """Whether the Pod's node has fallen silent, as far as the Pod tells.
+    """Infer from the Pod alone whether its node has stopped reporting.
 
-    Kubernetes then takes `Ready` from its Pods and leaves all else as it was. A kubelet never says that the containers
-    are ready and the Pod isn't, but for readiness gates.
+    The node controller then sets the Pod's `Ready` condition to False and leaves the rest unchanged. A kubelet never
+    reports `ContainersReady` without `Ready`, unless the Pod has readiness gates.
     """
     if (pod.get("spec") or {}).get("readinessGates"):
         return False
@@ -237,23 +247,23 @@ def _is_lost(pod: Object, conditions: Mapping[Any, Any]) -> bool:
 
 
 def _scaled_down(workload: Object, member: Member, declared: Sequence[Member]) -> str:
-    asked = (workload.get("spec") or {}).get("replicas")
-    if asked is None or member.ordinal < int(asked):
+    replicas = (workload.get("spec") or {}).get("replicas")
+    if replicas is None or member.ordinal < int(replicas):
         return ""
-    wanted = sum(one.shard == member.shard for one in declared)
-    pods = so_many(int(asked), "Pod")
-    return f"StatefulSet {workload['metadata']['name']} asks for {pods} instead of {wanted}"
+    desired = sum(other.shard == member.shard for other in declared)
+    pods = so_many(int(replicas), "Pod")
+    return f"StatefulSet {workload['metadata']['name']} asks for {pods} instead of {desired}"
 
 
 def _image_of(pod: Object, container: str) -> str:
     spec = pod.get("spec") or {}
-    every = [*(spec.get("initContainers") or []), *(spec.get("containers") or [])]
-    return next((str(one.get("image") or "") for one in every if one.get("name") == container), "")
+    containers = [*(spec.get("initContainers") or []), *(spec.get("containers") or [])]
+    return next((str(entry.get("image") or "") for entry in containers if entry.get("name") == container), "")
 
 
 @dataclass
 class _Missing:
-    """Why Pods that are `declared` aren't there. Asks once for each StatefulSet why it makes none."""
+    """Diagnosis of desired Pods that are missing. Reads each StatefulSet's Events at most once."""
 
     api: Api
     namespace: str
@@ -261,30 +271,31 @@ class _Missing:
     _refused: dict[str, str] = field(default_factory=dict[str, str])
 
     def facts_of(self, member: Member, pod: str, name: str, workload: Object | None) -> PodFacts:
-        """The facts of one of them. `name`: that of its StatefulSet, which is None where there is none."""
+        """Return the facts of a missing Pod. `workload` is the StatefulSet `name`, or None if that does not exist."""
         absent = PodFacts(member, pod, "Absent", namespace=self.namespace)
         if workload is None:
             return replace(absent, reason=NO_WORKLOAD, message=f"StatefulSet {name} does not exist")
-        if asked := _scaled_down(workload, member, self.declared):
-            return replace(absent, reason=SCALED_DOWN, message=asked)
-        if lacks := _lacking(self.api, self.namespace, pod, workload):
+        if scaled_down := _scaled_down(workload, member, self.declared):
+            return replace(absent, reason=SCALED_DOWN, message=scaled_down)
+        if lacks := _missing_labels(self.api, self.namespace, pod, workload):
             message = f"lacks {' '.join(lacks)}, by which its StatefulSet selects it"
             return replace(absent, reason=NOT_SELECTED, message=message, lacks=lacks)
         if name not in self._refused:
             self._refused[name] = _creation_error(self.api, self.namespace, name)
-        told = self._refused[name]
-        return replace(absent, reason="FailedCreate" if told else "", message=told)
+        error = self._refused[name]
+        return replace(absent, reason="FailedCreate" if error else "", message=error)
 
 
 def made_by(pod: Object, workload: str) -> bool:
-    """Whether the StatefulSet of this name has made the Pod; also of one that was let go, and has no owner. Pure."""
+    """Return whether the named StatefulSet created the Pod, even if the Pod no longer has an owner reference."""
     return bool(pod["metadata"].get("generateName") == f"{workload}-")
 
 
-def _lacking(api: Api, namespace: str, name: str, workload: Object) -> tuple[str, ...]:
-    """The labels that a StatefulSet selects its Pods by, and the Pod of this name lacks.
+def _missing_labels(api: Api, namespace: str, name: str, workload: Object) -> tuple[str, ...]:
+    """Return the StatefulSet's selector labels that the Pod `name` lacks, each as `name=value`.
 
-    None where somebody else has made it: it must not be taken for a member. None either for who may not read it.
+    The result is empty if the Pod is absent, terminating or forbidden to read. It is also empty if something else
+    created the Pod, which must not be mistaken for a member.
     """
     try:
         pod = api.find(path_of("v1", "pods", namespace, name))
@@ -292,15 +303,16 @@ def _lacking(api: Api, namespace: str, name: str, workload: Object) -> tuple[str
         return ()
     if pod is None or terminating(pod) or not made_by(pod, str(workload["metadata"]["name"])):
         return ()
-    wanted: Mapping[str, str] = (workload.get("spec") or {}).get("selector", {}).get("matchLabels") or {}
+    match_labels: Mapping[str, str] = (workload.get("spec") or {}).get("selector", {}).get("matchLabels") or {}
     labels = pod["metadata"].get("labels") or {}
-    return tuple(f"{label}={value}" for label, value in wanted.items() if labels.get(label) != value)
+    return tuple(f"{label}={value}" for label, value in match_labels.items() if labels.get(label) != value)
 
 
 def _creation_error(api: Api, namespace: str, workload: str) -> str:
-    """Why the StatefulSet's controller cannot create Pods: only its events tell (quota, Pod Security, a webhook).
+    """Return the message of the StatefulSet's latest FailedCreate Event, or "" if there is none.
 
-    "" also for who may not read events, as agents.
+    Only Events show that a quota, Pod Security or a webhook rejects the Pods. Also returns "" to callers that may not
+    list Events, such as agents.
     """
     path = path_of("v1", "events", namespace)
     query = {"fieldSelector": f"involvedObject.kind=StatefulSet,involvedObject.name={workload},reason=FailedCreate"}
@@ -308,7 +320,7 @@ def _creation_error(api: Api, namespace: str, workload: str) -> str:
         events = sorted(api.items(path, query), key=lambda e: str(e.get("lastTimestamp") or ""))
     except ApiForbidden:
         return ""
-    return _line(events[-1].get("message")) if events else ""
+    return _one_line(events[-1].get("message")) if events else ""
 
 
 def _revision_of(metadata: Object) -> str:
@@ -331,57 +343,63 @@ class _PodProblem:
     out_of_memory: bool = False
 
 
-def _trouble(status: Object, conditions: Mapping[Any, Any], containers: Sequence[Object]) -> _PodProblem:
+def _find_problem(status: Object, conditions: Mapping[Any, Any], containers: Sequence[Object]) -> _PodProblem:
     scheduled = conditions.get("PodScheduled") or {}
     if scheduled.get("status") == "False":
         reason = str(scheduled.get("reason") or "Unschedulable")
-        return _PodProblem("PodUnschedulable" if reason == "Unschedulable" else reason, _line(scheduled.get("message")))
+        return _PodProblem(
+            "PodUnschedulable" if reason == "Unschedulable" else reason, _one_line(scheduled.get("message"))
+        )
     for container in containers:
         state, name = container.get("state") or {}, str(container.get("name") or "")
         last = (container.get("lastState") or {}).get("terminated")
         waiting = state.get("waiting")
         if waiting and waiting.get("reason") not in (None, "ContainerCreating", "PodInitializing"):
-            message = _line(waiting.get("message"))
+            message = _one_line(waiting.get("message"))
             if not last:
                 return _PodProblem(str(waiting["reason"]), message, name)
             out_of_memory = last.get("reason") == OUT_OF_MEMORY
             return _PodProblem(str(waiting["reason"]), f"{message}; {_ended(last)}", name, out_of_memory=out_of_memory)
-        ended = state.get("terminated")
-        if ended and int(ended.get("exitCode") or 0) != 0:
-            reason = str(ended.get("reason") or "Error")
-            return _PodProblem(reason, _ended(ended), name, out_of_memory=reason == OUT_OF_MEMORY)
+        terminated = state.get("terminated")
+        if terminated and int(terminated.get("exitCode") or 0) != 0:
+            reason = str(terminated.get("reason") or "Error")
+            return _PodProblem(reason, _ended(terminated), name, out_of_memory=reason == OUT_OF_MEMORY)
     if status.get("phase") == "Failed":
-        return _PodProblem(str(status.get("reason") or "Failed"), _line(status.get("message")))
-    return next((_PodProblem(container=name, killed=told) for name, told in _killed(containers)), _PodProblem())
+        return _PodProblem(str(status.get("reason") or "Failed"), _one_line(status.get("message")))
+    return next(
+        (_PodProblem(container=name, killed=description) for name, description in _recent_oom_kills(containers)),
+        _PodProblem(),
+    )
 
 
-def _killed(containers: Iterable[Object]) -> Iterator[tuple[str, str]]:
-    """The containers that run again after they were lately killed for want of memory, and what is told of that."""
+def _recent_oom_kills(containers: Iterable[Object]) -> Iterator[tuple[str, str]]:
+    """Yield the name and a description of each container whose previous run recently ended in an OOM kill."""
     for container in containers:
         last: Object = (container.get("lastState") or {}).get("terminated") or {}
-        at, restarts = last.get("finishedAt"), int(container.get("restartCount") or 0)
-        if last.get("reason") == OUT_OF_MEMORY and age_s(at) < _LATELY_S:
-            often = f", {restarts} restarts" if restarts > 1 else ""
-            yield str(container.get("name") or ""), f"{OUT_OF_MEMORY} at {at}{often}"
+        finished_at, restarts = last.get("finishedAt"), int(container.get("restartCount") or 0)
+        if last.get("reason") == OUT_OF_MEMORY and age_s(finished_at) < _RECENT_OOM_S:
+            restart_note = f", {restarts} restarts" if restarts > 1 else ""
+            yield str(container.get("name") or ""), f"{OUT_OF_MEMORY} at {finished_at}{restart_note}"
 
 
 def last_words(log: str) -> str:
-    """Why a container has ended, by the end of its log, which is all that a Pod's status has of it. Pure.
+    """Extract why a container exited from the tail of its log, as found in the Pod's termination message.
 
-    Before that stands what any start says. Of its file a server quotes the line, and says below what is wrong with it.
+    The cause is the last line; the earlier ones are normal startup output. For a configuration error, Valkey quotes the
+    offending line after `>>> ` and explains it below, so both are returned.
     """
-    _, quotes, complaint = log.rpartition(">>> ")
-    if quotes:
-        return _line(complaint)
+    _, marker, error = log.rpartition(">>> ")
+    if marker:
+        return _one_line(error)
     lines = [line for line in log.splitlines() if line.strip()]
-    return _line(_STAMP.sub("", lines[-1])) if lines else ""
+    return _one_line(_LOG_PREFIX.sub("", lines[-1])) if lines else ""
 
 
 def _ended(terminated: Object) -> str:
-    told = last_words(str(terminated.get("message") or ""))
-    how = f"exited with {terminated.get('exitCode')} {terminated.get('reason', '')}".rstrip()
-    return f"{how}: {told}" if told else how
+    message = last_words(str(terminated.get("message") or ""))
+    exit_status = f"exited with {terminated.get('exitCode')} {terminated.get('reason', '')}".rstrip()
+    return f"{exit_status}: {message}" if message else exit_status
 
 
-def _line(text: object) -> str:
-    return one_line(str(text or ""), _LINE)
+def _one_line(text: object) -> str:
+    return one_line(str(text or ""), _MAX_MESSAGE_LENGTH)

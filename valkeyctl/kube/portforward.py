@@ -20,39 +20,39 @@ from valkeyctl.kube.client import Api, path_of
 from valkeyctl.kube.errors import KubeconfigError, KubeError
 
 # ----------------------------------------------------------------------------------------------------------------------
-# A byte stream to one port of one Pod, through the API server.
+# A byte stream to one port of one Pod.
 #
-# Speaks the `v4.channel.k8s.io` subprotocol: each frame begins with its channel, 0 for data and 1 for the kubelet's
-# error text, and each channel's first frame repeats the port. The stream looks like a socket to valkey-py, without a
-# thread or a socket pair behind it, so that what breaks is raised where it is read.
+# The stream uses the `v4.channel.k8s.io` WebSocket subprotocol. Each frame starts with a channel byte: 0 for data, 1
+# for the kubelet's error text. The first frame on each channel repeats the port. To valkey-py the stream looks like a
+# socket. There is no background thread or socket pair, so errors are raised directly in the reader.
 
 PROTOCOL = "v4.channel.k8s.io"
 _DATA, _ERROR = 0, 1
 _CHUNK = 128 * 1024
-#: Whoever reads of it knows which Pod and which port it is about: the errors of a talk with a server begin with them.
-_HERE = "port-forward"
-#: What stands before the cause in all that a kubelet says: names that nobody else knows the Pod by.
-_PREFACE = re.compile(
+#: The prefix of error messages. It omits the Pod and the port, because the data plane's errors already name them.
+_ERROR_PREFIX = "port-forward"
+#: The kubelet's prefix to the cause of an error. It has only internal IDs, which mean nothing to a user.
+_KUBELET_PREFIX = re.compile(
     r"^error forwarding port \d+ to pod \S+, uid[^:]*: (failed to execute portforward in network namespace \S+: )?"
 )
-#: As container runtimes say that all containers of the Pod have ended, and with them its network.
+#: Container runtime errors that mean that the Pod's sandbox, and with it its network, has stopped.
 _STOPPED = re.compile(r"network namespace for sandbox \S+ is closed|failed to find sandbox|sandbox [^:]*is not running")
 
 
 class TunnelError(OSError):
-    """The stream could not be opened, or broke. An OSError, as a socket's would be."""
+    """The port-forward could not be opened, or it broke. An OSError, like a socket error."""
 
 
-class TunnelClosed(TunnelError):  # noqa: N818 - reads as what happened
-    """The other side has closed the stream."""
+class TunnelClosed(TunnelError):  # noqa: N818 - the name describes the event
+    """The remote side closed the stream."""
 
 
-class TunnelRefused(TunnelError, ConnectionRefusedError):  # noqa: N818 - reads as what happened
-    """Nobody listens at the Pod's port. Also a ConnectionRefusedError, as a socket's would be."""
+class TunnelRefused(TunnelError, ConnectionRefusedError):  # noqa: N818 - the name describes the event
+    """Nothing listens on the Pod's port. Also a ConnectionRefusedError, as a socket would raise."""
 
 
 class Stream(Protocol):
-    """The part of a socket that valkey-py uses."""
+    """The subset of the socket interface that valkey-py uses."""
 
     def recv(self, size: int, /) -> bytes: ...
     def sendall(self, data: bytes, /) -> None: ...
@@ -63,58 +63,58 @@ class Stream(Protocol):
 
 
 class Tunnel:
-    """One port-forward. Not thread-safe, as a client's connection isn't."""
+    """One port-forward with a socket-like interface. Not thread-safe."""
 
     def __init__(self, websocket: Any) -> None:
         self._websocket = websocket
         self._buffer = bytearray()
-        self._greeted: set[int] = set()
+        self._opened_channels: set[int] = set()
         self._ended = False
 
     def recv(self, size: int) -> bytes:
-        """Some bytes; none at the end of the stream. Errors: TimeoutError, TunnelError."""
+        """Receive up to `size` bytes, or b"" at the end of the stream. Raises TimeoutError or TunnelError."""
         while not self._buffer:
             if self._ended or not self._next_frame():
                 self._ended = True
                 return b""
-        taken = bytes(self._buffer[:size])
+        data = bytes(self._buffer[:size])
         del self._buffer[:size]
-        return taken
+        return data
 
     def sendall(self, data: bytes) -> None:
-        """Sends all of `data`. Errors: TimeoutError, TunnelError."""
+        """Send all of `data`. Raises TimeoutError or TunnelError."""
         if self._ended:
-            raise TunnelClosed(f"{_HERE}: closed by the other side")
+            raise TunnelClosed(f"{_ERROR_PREFIX}: closed by the other side")
         view = memoryview(data)
         for start in range(0, len(view), _CHUNK):
-            self._guarded(self._websocket.send_binary, b"\x00" + bytes(view[start : start + _CHUNK]))
+            self._translate_errors(self._websocket.send_binary, b"\x00" + bytes(view[start : start + _CHUNK]))
 
     def settimeout(self, timeout_s: float | None) -> None:
-        """Bounds each wait for the network."""
+        """Set the timeout of each network operation, in seconds."""
         self._websocket.settimeout(timeout_s)
 
     def gettimeout(self) -> float | None:
-        """What `settimeout` set last."""
+        """Return the current timeout in seconds."""
         timeout: float | None = self._websocket.gettimeout()
         return timeout
 
     def shutdown(self, how: int) -> None:
-        """Does nothing: a port-forward cannot be half closed."""
+        """Do nothing, because a port-forward cannot be half-closed."""
 
     def close(self) -> None:
-        """Says goodbye without waiting for an answer. Idempotent."""
+        """Send a close frame and shut down without waiting for the reply. Idempotent."""
         try:
             self._websocket.settimeout(1)
             self._websocket.send_close()
-        except Exception:  # noqa: BLE001, S110 - whatever is wrong with it, it goes now
+        except Exception:  # noqa: BLE001, S110 - the connection is being discarded anyway
             pass
         self._websocket.shutdown()
 
     def _next_frame(self) -> bool:
-        from websocket import ABNF  # noqa: PLC0415 - imported when the first tunnel was opened
+        from websocket import ABNF  # noqa: PLC0415 - already loaded by open_tunnel
 
         try:
-            opcode, frame = self._guarded(self._websocket.recv_data_frame, True)  # noqa: FBT003 - its own signature
+            opcode, frame = self._translate_errors(self._websocket.recv_data_frame, True)  # noqa: FBT003 - third-party signature
         except TunnelClosed:
             return False
         if opcode == ABNF.OPCODE_CLOSE:
@@ -125,39 +125,39 @@ class Tunnel:
         if not payload:
             return True
         channel, body = payload[0], payload[1:]
-        if channel not in self._greeted and len(body) == 2:
-            self._greeted.add(channel)
+        if channel not in self._opened_channels and len(body) == 2:
+            self._opened_channels.add(channel)
         elif channel == _DATA:
             self._buffer += body
         elif channel == _ERROR and body:
-            raise _of_kubelet(body)
+            raise _kubelet_error(body)
         return True
 
-    def _guarded(self, act: Callable[..., Any], *arguments: Any) -> Any:
+    def _translate_errors(self, act: Callable[..., Any], *arguments: Any) -> Any:
         import websocket  # noqa: PLC0415
 
         try:
             return act(*arguments)
         except websocket.WebSocketTimeoutException as error:
-            raise TimeoutError(f"{_HERE}: no answer in time") from error
+            raise TimeoutError(f"{_ERROR_PREFIX}: no answer in time") from error
         except websocket.WebSocketConnectionClosedException:
-            raise TunnelClosed(f"{_HERE}: closed by the other side") from None
+            raise TunnelClosed(f"{_ERROR_PREFIX}: closed by the other side") from None
         except websocket.WebSocketException as error:
-            raise TunnelError(f"{_HERE}: {error}") from error
+            raise TunnelError(f"{_ERROR_PREFIX}: {error}") from error
 
 
 class TlsStream:
-    """TLS over any stream, for one thread at a time. The standard library wraps only the operating system's sockets."""
+    """TLS over any `Stream`, because `ssl` can wrap only operating system sockets. Not thread-safe."""
 
     def __init__(self, stream: Stream, context: ssl.SSLContext, server_hostname: str) -> None:
-        """Does the handshake. Errors: ssl.SSLError, and the stream's."""
+        """Perform the TLS handshake. Raises ssl.SSLError, or the errors of the underlying stream."""
         self._stream = stream
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=server_hostname)
         self._drive(self._tls.do_handshake)
 
     def recv(self, size: int) -> bytes:
-        """Some decrypted bytes; none at the end."""
+        """Receive up to `size` decrypted bytes, or b"" at the end of the stream."""
         try:
             data: bytes = self._drive(lambda: self._tls.read(size))
         except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
@@ -165,26 +165,26 @@ class TlsStream:
         return data
 
     def sendall(self, data: bytes) -> None:
-        """Encrypts and sends all of `data`."""
+        """Encrypt and send all of `data`."""
         view = memoryview(data)
         while view:
-            sent: int = self._drive(lambda: self._tls.write(view))  # noqa: B023 - called at once
+            sent: int = self._drive(lambda: self._tls.write(view))  # noqa: B023 - called immediately
             view = view[sent:]
 
     def settimeout(self, timeout_s: float | None) -> None:
-        """Bounds each wait for the network."""
+        """Set the timeout of each network operation, in seconds."""
         self._stream.settimeout(timeout_s)
 
     def gettimeout(self) -> float | None:
-        """What `settimeout` set last."""
+        """Return the current timeout in seconds."""
         return self._stream.gettimeout()
 
     def shutdown(self, how: int) -> None:
-        """Does what the stream below does."""
+        """Shut down the underlying stream."""
         self._stream.shutdown(how)
 
     def close(self) -> None:
-        """Closes the stream below."""
+        """Close the underlying stream."""
         self._stream.close()
 
     def _drive(self, act: Callable[[], Any]) -> Any:
@@ -208,11 +208,13 @@ class TlsStream:
 
 
 def open_tunnel(api: Api, namespace: str, pod: str, port: int, timeout_s: float) -> Tunnel:
-    """A stream to `port` of `pod`. The Pod's server may still refuse it; that shows at the first read.
+    """Open a port-forward to `port` of `pod`. If nothing listens there, only the first read fails.
 
-    Errors: TimeoutError; TunnelError, also where the API server is away or refuses.
+    Raises:
+        TimeoutError: The API server did not respond within `timeout_s` seconds.
+        TunnelError: The API server is unreachable or rejected the request.
     """
-    import websocket  # noqa: PLC0415 - 50 ms that nothing needs which never dials
+    import websocket  # noqa: PLC0415 - the import takes 50 ms, and only port-forwards need it
 
     server = urlsplit(api.target.server)
     path = f"{server.path}{path_of('v1', 'pods', namespace, pod)}/portforward?ports={port}"
@@ -223,10 +225,10 @@ def open_tunnel(api: Api, namespace: str, pod: str, port: int, timeout_s: float)
     options: dict[str, Any] = {"suppress_origin": True, "subprotocols": [PROTOCOL], "timeout": timeout_s}
     options["header"] = [f"Authorization: {authorization}"] if authorization else []
     if proxy:
-        through = urlsplit(proxy)
-        options |= {"http_proxy_host": through.hostname, "http_proxy_port": through.port or 80}
-        if through.username:
-            options["http_proxy_auth"] = (through.username, through.password or "")
+        proxy_url = urlsplit(proxy)
+        options |= {"http_proxy_host": proxy_url.hostname, "http_proxy_port": proxy_url.port or 80}
+        if proxy_url.username:
+            options["http_proxy_auth"] = (proxy_url.username, proxy_url.password or "")
     else:
         options["http_no_proxy"] = ["*"]
     tls: dict[str, Any] = {}
@@ -237,18 +239,18 @@ def open_tunnel(api: Api, namespace: str, pod: str, port: int, timeout_s: float)
     try:
         connection.connect(f"{scheme}://{server.netloc}{path}", **options)
     except websocket.WebSocketTimeoutException as error:
-        raise TimeoutError(f"{_HERE}: no answer in {timeout_s:.1f} s") from error
+        raise TimeoutError(f"{_ERROR_PREFIX}: no answer in {timeout_s:.1f} s") from error
     except websocket.WebSocketBadStatusException as error:
-        raise TunnelError(f"{_HERE}: {_refused(error)}") from error
+        raise TunnelError(f"{_ERROR_PREFIX}: {_describe_rejection(error)}") from error
     except websocket.WebSocketException as error:
-        raise TunnelError(f"{_HERE}: {error}") from error
+        raise TunnelError(f"{_ERROR_PREFIX}: {error}") from error
     except ConnectionRefusedError as error:
-        # Left as it is, it would be read as the word of the Pod's server.
-        raise TunnelError(f"{_HERE}: the API server can't be reached: {error.strerror}") from error
+        # Callers would take a ConnectionRefusedError to mean that the Valkey server is not listening.
+        raise TunnelError(f"{_ERROR_PREFIX}: the API server can't be reached: {error.strerror}") from error
     return Tunnel(connection)
 
 
-def _refused(error: Any) -> str:
+def _describe_rejection(error: Any) -> str:
     status = int(getattr(error, "status_code", 0))
     body: object = getattr(error, "resp_body", b"") or b""
     text = _message(body) if isinstance(body, bytes) else str(body)
@@ -260,34 +262,34 @@ def _refused(error: Any) -> str:
 
 
 def _message(body: bytes) -> str:
-    """What the API server says to people in an answer: most of it is for programs."""
+    """Return the `message` of a Kubernetes Status response, or the whole body if it has none."""
     text = body.decode(errors="replace")
     with suppress(ValueError, KeyError, TypeError):
         return str(json.loads(text)["message"])
     return text
 
 
-def _of_kubelet(body: bytes) -> TunnelError:
-    """The error for what a kubelet says of a forward that failed; an unknown cause is told in its own words."""
+def _kubelet_error(body: bytes) -> TunnelError:
+    """Translate the kubelet's port-forward error. An unrecognized cause is passed through."""
     text = body.decode(errors="replace").strip()
     if "connection refused" in text.lower():
-        return TunnelRefused(f"{_HERE}: nobody listens there")
+        return TunnelRefused(f"{_ERROR_PREFIX}: nobody listens there")
     if _STOPPED.search(text):
-        return TunnelError(f"{_HERE}: the Pod has stopped")
-    return TunnelError(f"{_HERE}: {_PREFACE.sub('', text)}")
+        return TunnelError(f"{_ERROR_PREFIX}: the Pod has stopped")
+    return TunnelError(f"{_ERROR_PREFIX}: {_KUBELET_PREFIX.sub('', text)}")
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The dialer through the API server: a port-forward for each connection, under valkey-py.
+# The dialer, which gives valkey-py one port-forward per connection.
 
 PORT_FORWARD, DIRECT = "portForward", "direct"
 
 
 @dataclass(frozen=True)
 class ForwardDialer:
-    """Reaches a Pod by its name through the API server; needs the right to create pods/portforward.
+    """A dialer that reaches Pods by name through the API server. Requires `create` on `pods/portforward`.
 
-    Where the server speaks TLS, its certificate is verified against the Pod's DNS name, as it is on the direct way.
+    With TLS, the server's certificate is verified against the Pod's DNS name, as for a direct connection.
     """
 
     api: Api
@@ -295,14 +297,14 @@ class ForwardDialer:
     credentials: Credentials
 
     def dial(self, endpoint: Endpoint, timeout_s: float) -> valkey.Valkey:
-        """See the data plane's Dialer."""
+        """Return a Valkey client that connects through a port-forward. See the data plane's `Dialer`."""
 
         def opened() -> Stream:
             stream: Stream = open_tunnel(self.api, self.namespace, endpoint.pod, endpoint.port, timeout_s)
             tls = self.credentials.tls
             return stream if tls is None else TlsStream(stream, tls, endpoint.host)
 
-        # The stream has of a socket what valkey-py uses of one; its own type asks for more.
+        # valkey-py is typed for a real socket, but uses only the methods of `Stream`.
         return client_over(
             cast("Callable[[], socket.socket]", opened),
             endpoint=endpoint,
@@ -312,7 +314,7 @@ class ForwardDialer:
 
 
 def dialer_for(transport: str, api: Api, namespace: str, credentials: Credentials) -> Dialer:
-    """The dialer of a transport: "portForward" or "direct"."""
+    """Return the dialer for the transport "portForward" or "direct". Raises KubeconfigError for any other."""
     if transport == PORT_FORWARD:
         return ForwardDialer(api, namespace, credentials)
     if transport == DIRECT:

@@ -14,54 +14,59 @@ from valkeyctl.kube.labels import OWNER_ANNOTATION, REPLICA, instance_labels, pr
 if TYPE_CHECKING:
     from valkeyctl.kube.client import Api, Object
 
-# The Lease `<instance>-primary`: who may take writes, where agents fail over by themselves (ADR 0015).
+# The Lease exists only with Lease failover, in which the agents elect the primary.
 #
-# Its holder is a seat: a Pod's name with a token that a Pod of the same name doesn't get again, so that what is left of
-# a Pod on a lost node never passes for the one that took its place. `up` makes the Lease, appoints the first holder and
-# wishes for another one; after that only agents write it, each write naming the resourceVersion that was read. Where
-# somebody has deleted it, the primary makes it anew.
+# The holder identity is a Pod name plus a token that no later Pod of that name gets. A Pod that survives on a lost node
+# therefore cannot be mistaken for its replacement. `pulumi up` creates the Lease, appoints the first holder and
+# requests switchovers. Agents renew and transfer it, each write conditional on the resourceVersion that was read. If
+# the Lease is deleted, the primary's agent recreates it.
 
 API_VERSION = "coordination.k8s.io/v1"
-#: The former holder, while it may still take writes: its successor isn't to be promoted by anybody but its server.
+#: The former holder, while it may still accept writes. Only its server may promote the new holder.
 FROM_ANNOTATION = "valkeyctl/primary-from"
-#: The ordinals of the members that may take the Lease when it has run out; each of them is asked for a promise.
+#: The ordinals of the members that may acquire the Lease after it expires. Failsafe mode needs a promise from each.
 CANDIDATES_ANNOTATION = "valkeyctl/primary-candidates"
-#: The Pod that is to have the role, or `any` for any other one; gone when the holder changes.
+#: A switchover request: the target Pod, or `any` for any other member. Removed when the holder changes.
 WISH_ANNOTATION = "valkeyctl/primary-wish"
 ANY = "any"
-#: The Pod of a lost holder whose newer data a person does without; gone when there is a primary again.
+#: The Pod of a lost holder whose unreplicated data the user has agreed to lose. Removed once there is a primary again.
 GIVEN_UP_ANNOTATION = "valkeyctl/primary-given-up"
-#: The Pod that last wrote the Lease as the primary. The holder may have ended before it became that.
+#: The Pod that last wrote the Lease as the primary. The current holder may have died before it was promoted.
 SERVED_ANNOTATION = "valkeyctl/primary-served-by"
-#: The seat of a replica that doesn't reach the holder, and could take writes; gone whenever a holder writes the Lease.
+#: The identity of a promotable replica that cannot reach the holder. Removed whenever a holder writes the Lease.
 UNREACHED_ANNOTATION = "valkeyctl/primary-unreached-by"
 DEFAULT_DURATION_S = 10
 
 
 @dataclass(frozen=True, order=True)
 class HolderIdentity:
-    """One life of a Pod. `token` is "" where `up` appointed a member: its Pod then puts its own token in."""
+    """One incarnation of a member's Pod. `token` is "" after `appoint`, until the Pod's agent writes its own."""
 
     member: Member
     token: str = ""
 
     def identity(self, instance: str) -> str:
-        """What the Lease shows."""
+        """Return the Lease's `holderIdentity`: `<pod>/<token>`, or `<pod>` without a token."""
         pod = pod_name(instance, self.member)
         return f"{pod}/{self.token}" if self.token else pod
 
 
 @dataclass(frozen=True)
 class PrimaryLease:
-    """The Lease as it was read.
+    """The parsed primary Lease.
 
-    `holder` is None where nobody has held it yet. `yielding` is the former holder of a handover that is under way: it
-    may take writes until its own time is over, and the holder does only when that one's server has made it the primary.
-    `candidates` may take the Lease when it has run out. `wish` names who is to have the role (`wishes_any`: any
-    other member than the holder). `given_up` is the last holder, where a person does without what only that one has.
-    `served_by` is who wrote it last as the primary: mostly the holder. `unreached_by` is a replica that has said, since
-    the last renewal, that the holder isn't reached from where it is.
-    `body` is the object, for writing it again.
+    Attributes:
+        holder: None if the Lease has no holder.
+        yielding: The former holder during a switchover. It may accept writes until its own term expires. The new holder
+            accepts writes only after the former holder's server has promoted it.
+        candidates: The members that may acquire the Lease after it expires.
+        wish: The target of a requested switchover.
+        wishes_any: A switchover to any other member is requested.
+        given_up: The last holder, if the user has agreed to lose the data that only it has.
+        served_by: The member that last wrote the Lease as the primary, usually the holder.
+        unreached_by: A replica that has reported since the last renewal that it cannot reach the holder.
+        version: The resourceVersion.
+        body: The raw object, on which updates are based.
     """
 
     instance: str
@@ -82,8 +87,8 @@ class PrimaryLease:
 def ensure_primacy(
     api: Api, namespace: str, instance: str, owner: str, *, duration_s: int = DEFAULT_DURATION_S
 ) -> None:
-    """Make the Lease, held by nobody, where there is none. Idempotent."""
-    from valkeyctl.kube.errors import ApiConflict  # noqa: PLC0415 - see above
+    """Create the Lease without a holder if it does not exist. Idempotent."""
+    from valkeyctl.kube.errors import ApiConflict  # noqa: PLC0415 - imported on use, like the client
 
     if api.find(path_of_primacy(namespace, instance)) is not None:
         return
@@ -92,7 +97,7 @@ def ensure_primacy(
 
 
 def new_primacy(namespace: str, instance: str, owner: str, *, duration_s: int) -> Object:
-    """One that isn't there yet, held by nobody: a PUT of it makes it, and is refused where there is one. Pure."""
+    """Build a new Lease without a holder. A PUT of it creates the Lease, and fails if one already exists."""
     metadata = {
         "name": primary_lease_name(instance),
         "namespace": namespace,
@@ -104,17 +109,18 @@ def new_primacy(namespace: str, instance: str, owner: str, *, duration_s: int) -
 
 
 def read_primacy(api: Api, namespace: str, instance: str) -> PrimaryLease | None:
-    """The Lease now; None where there is none. Errors: those of the API."""
-    known = api.find(path_of_primacy(namespace, instance))
-    return None if known is None else parse_primacy(known, instance)
+    """Read the Lease. Returns None if it does not exist, and raises KubeError if the request fails."""
+    body = api.find(path_of_primacy(namespace, instance))
+    return None if body is None else parse_primacy(body, instance)
 
 
 def appoint(api: Api, namespace: str, instance: str, member: Member, *, candidates: Iterable[Member]) -> bool:
-    """Name a member the first holder, where nobody has held the Lease yet; whether it was so, or is so already.
+    """Make `member` the holder if the Lease exists and has none. Returns whether `member` is now the holder.
 
-    Its Pod takes it over, and promotes its server. Never to be done where somebody holds it, however old that is: a
-    holder that the API server doesn't hear of may take writes by the promises of the others. Idempotent. Errors: those
-    of the API; ApiConflict where somebody else wrote it meanwhile.
+    The member's agent then takes over the Lease and promotes its server. An existing holder is never replaced, however
+    old its last renewal: in failsafe mode it may accept writes without reaching the API server. Idempotent.
+
+    Raises ApiConflict after a concurrent write, and KubeError if a request fails otherwise.
     """
     lease = read_primacy(api, namespace, instance)
     if lease is None or lease.holder is not None:
@@ -124,34 +130,38 @@ def appoint(api: Api, namespace: str, instance: str, member: Member, *, candidat
 
 
 def wish_for(api: Api, namespace: str, instance: str, member: Member | None) -> None:
-    """Have the holder hand its role over to a member (None: to any other one); the caller waits for another holder.
+    """Request a switchover to `member`, or to any other member if None. Does not wait for it.
 
-    A wish for who is the holder already does nothing. Errors: those of the API.
+    A request for the current holder has no effect. Raises KubeError if the request fails.
     """
-    wanted = ANY if member is None else pod_name(instance, member)
-    api.merge(path_of_primacy(namespace, instance), {"metadata": {"annotations": {WISH_ANNOTATION: wanted}}})
+    target = ANY if member is None else pod_name(instance, member)
+    api.merge(path_of_primacy(namespace, instance), {"metadata": {"annotations": {WISH_ANNOTATION: target}}})
 
 
 def drop_wish(api: Api, namespace: str, instance: str) -> None:
-    """Take a wish back. Idempotent. Errors: those of the API."""
+    """Withdraw the switchover request. Idempotent. Raises KubeError if the request fails."""
     api.merge(path_of_primacy(namespace, instance), {"metadata": {"annotations": {WISH_ANNOTATION: None}}})
 
 
 def give_up(api: Api, namespace: str, instance: str, holder: Member) -> None:
-    """Have the others go on without what only the last holder has, once its time is over; by a person's consent.
+    """Record the user's consent to lose the data that only `holder` has. Idempotent.
 
-    Idempotent. Errors: those of the API.
+    Another member may then take over once the Lease has expired. Raises KubeError if the request fails.
     """
     given_up = pod_name(instance, holder)
     api.merge(path_of_primacy(namespace, instance), {"metadata": {"annotations": {GIVEN_UP_ANNOTATION: given_up}}})
 
 
 def vacate(api: Api, namespace: str, lease: PrimaryLease) -> None:
-    """Have nobody hold the Lease, as it was read: the next primary takes it, or who is appointed.
+    """Clear the holder, so that the next primary can acquire the Lease or be appointed.
 
-    Only where nobody keeps it: the agent of the primary, or of the holder, knows of no Lease, as in a change of the
-    architecture that was interrupted, or the holder is gone for good, or where `up` promotes another one without it.
-    Errors: those of the API; ApiConflict where somebody else wrote it meanwhile.
+    This is safe only if no agent maintains the Lease:
+
+    - the agent of the primary or of the holder does not use it, as after an interrupted change of architecture,
+    - the holder is permanently gone, or
+    - `pulumi up` promotes another member without the Lease.
+
+    Raises ApiConflict if the Lease has changed since it was read, and KubeError if the request fails otherwise.
     """
     if lease.holder is not None:
         spec = {**(lease.body.get("spec") or {}), "holderIdentity": ""}
@@ -159,33 +169,33 @@ def vacate(api: Api, namespace: str, lease: PrimaryLease) -> None:
 
 
 def remove_primacy(api: Api, namespace: str, instance: str) -> None:
-    """Take the Lease away, where nobody decides by it any more. Idempotent. Errors: those of the API."""
+    """Delete the Lease once Lease failover is no longer in use. Idempotent. Raises KubeError if the request fails."""
     api.delete(path_of_primacy(namespace, instance))
 
 
 def path_of_primacy(namespace: str, instance: str | None = None) -> str:
-    """Where the Lease is; the collection where no instance is given."""
-    from valkeyctl.kube.client import path_of  # noqa: PLC0415 - see above
+    """Return the API path of the instance's primary Lease, or of the namespace's Leases if `instance` is None."""
+    from valkeyctl.kube.client import path_of  # noqa: PLC0415 - keeps this module fast to import
 
     return path_of(API_VERSION, "leases", namespace, instance and primary_lease_name(instance))
 
 
 def parse_primacy(known: Object, instance: str) -> PrimaryLease:
-    """Read the object. What isn't understood counts as not there. Pure."""
+    """Parse a Lease object. Unrecognized identities and annotations are treated as absent."""
     metadata, spec = known.get("metadata") or {}, known.get("spec") or {}
-    notes = metadata.get("annotations") or {}
-    wish = str(notes.get(WISH_ANNOTATION) or "")
-    ordinals = str(notes.get(CANDIDATES_ANNOTATION) or "").split(",")
+    annotated = metadata.get("annotations") or {}
+    requested = str(annotated.get(WISH_ANNOTATION) or "")
+    ordinals = str(annotated.get(CANDIDATES_ANNOTATION) or "").split(",")
     return PrimaryLease(
         instance=instance,
-        holder=_seat(str(spec.get("holderIdentity") or ""), instance),
-        yielding=_seat(str(notes.get(FROM_ANNOTATION) or ""), instance),
-        candidates=frozenset(Member(0, int(one)) for one in ordinals if one.isdigit()),
-        wish=member_of_host(instance, wish),
-        wishes_any=wish == ANY,
-        given_up=member_of_host(instance, str(notes.get(GIVEN_UP_ANNOTATION) or "")),
-        served_by=member_of_host(instance, str(notes.get(SERVED_ANNOTATION) or "")),
-        unreached_by=_seat(str(notes.get(UNREACHED_ANNOTATION) or ""), instance),
+        holder=_parse_identity(str(spec.get("holderIdentity") or ""), instance),
+        yielding=_parse_identity(str(annotated.get(FROM_ANNOTATION) or ""), instance),
+        candidates=frozenset(Member(0, int(candidate)) for candidate in ordinals if candidate.isdigit()),
+        wish=member_of_host(instance, requested),
+        wishes_any=requested == ANY,
+        given_up=member_of_host(instance, str(annotated.get(GIVEN_UP_ANNOTATION) or "")),
+        served_by=member_of_host(instance, str(annotated.get(SERVED_ANNOTATION) or "")),
+        unreached_by=_parse_identity(str(annotated.get(UNREACHED_ANNOTATION) or ""), instance),
         duration_s=int(spec.get("leaseDurationSeconds") or DEFAULT_DURATION_S),
         version=str(metadata.get("resourceVersion") or ""),
         transitions=int(spec.get("leaseTransitions") or 0),
@@ -202,44 +212,47 @@ def handed_to(
     duration_s: int | None = None,
     serves: bool = False,
 ) -> Object:
-    """The object with this holder, renewed now; `yielding` as there. A wish is kept until the holder changes. What a
-    person does without is kept until a holder `serves`: whoever decides who becomes the primary has to know. Pure.
+    """Return the Lease object with `seat` as its holder, renewed now. Sends no request.
+
+    `candidates` and `yielding` are as in `PrimaryLease`. `serves` means that the holder is acting as the primary. A
+    switchover request is kept until another member becomes the holder. Consent to data loss is kept until a holder
+    serves, because the election of the primary depends on it.
     """
-    before = lease.holder
-    changes = before is None or before.member != seat.member
-    notes = dict((lease.body.get("metadata") or {}).get("annotations") or {})
+    previous = lease.holder
+    member_changed = previous is None or previous.member != seat.member
+    annotated = dict((lease.body.get("metadata") or {}).get("annotations") or {})
     for name, value in (
         (FROM_ANNOTATION, yielding.identity(lease.instance) if yielding else None),
-        (CANDIDATES_ANNOTATION, ",".join(str(one.ordinal) for one in sorted(candidates))),
-        (WISH_ANNOTATION, None if changes else notes.get(WISH_ANNOTATION)),
-        (GIVEN_UP_ANNOTATION, None if serves else notes.get(GIVEN_UP_ANNOTATION)),
-        (SERVED_ANNOTATION, pod_name(lease.instance, seat.member) if serves else notes.get(SERVED_ANNOTATION)),
+        (CANDIDATES_ANNOTATION, ",".join(str(candidate.ordinal) for candidate in sorted(candidates))),
+        (WISH_ANNOTATION, None if member_changed else annotated.get(WISH_ANNOTATION)),
+        (GIVEN_UP_ANNOTATION, None if serves else annotated.get(GIVEN_UP_ANNOTATION)),
+        (SERVED_ANNOTATION, pod_name(lease.instance, seat.member) if serves else annotated.get(SERVED_ANNOTATION)),
         (UNREACHED_ANNOTATION, None),
     ):
         if value is None:
-            notes.pop(name, None)
+            annotated.pop(name, None)
         else:
-            notes[name] = value
+            annotated[name] = value
     spec = dict(lease.body.get("spec") or {})
     now = datetime.datetime.now(tz=datetime.UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
     spec |= {
         "holderIdentity": seat.identity(lease.instance),
         "leaseDurationSeconds": duration_s or lease.duration_s,
         "renewTime": now,
-        "acquireTime": now if before != seat else spec.get("acquireTime") or now,
-        "leaseTransitions": lease.transitions + changes,
+        "acquireTime": now if previous != seat else spec.get("acquireTime") or now,
+        "leaseTransitions": lease.transitions + member_changed,
     }
-    return {**lease.body, "metadata": {**lease.body.get("metadata", {}), "annotations": notes}, "spec": spec}
+    return {**lease.body, "metadata": {**lease.body.get("metadata", {}), "annotations": annotated}, "spec": spec}
 
 
 def reported(lease: PrimaryLease, by: HolderIdentity) -> Object:
-    """The object, which still is its holder's, with the word that this replica doesn't reach that one. Pure."""
+    """Return the Lease object, with the same holder, annotated to show that replica `by` cannot reach that holder."""
     metadata = dict(lease.body.get("metadata") or {})
-    notes = {**(metadata.get("annotations") or {}), UNREACHED_ANNOTATION: by.identity(lease.instance)}
-    return {**lease.body, "metadata": {**metadata, "annotations": notes}}
+    annotated = {**(metadata.get("annotations") or {}), UNREACHED_ANNOTATION: by.identity(lease.instance)}
+    return {**lease.body, "metadata": {**metadata, "annotations": annotated}}
 
 
-def _seat(identity: str, instance: str) -> HolderIdentity | None:
+def _parse_identity(identity: str, instance: str) -> HolderIdentity | None:
     pod, _, token = identity.partition("/")
     member = member_of_host(instance, pod)
     return None if member is None else HolderIdentity(member, token)

@@ -1,4 +1,7 @@
-"""Combined observation of a replication group's servers, Sentinels, Lease and EndpointSlices."""
+"""Combined observation of a replication group's servers, Sentinels, Lease and EndpointSlices.
+
+The module also connects to the group's Sentinels, and updates the EndpointSlices during a reconcile.
+"""
 
 from __future__ import annotations
 
@@ -32,19 +35,25 @@ from valkeyctl.kube.primary_lease import read_primacy
 from valkeyctl.kube.secrets import read_credentials
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The Sentinels that watch a dataset: what is declared of them, and the ways to them.
+# The configuration of the Sentinels that monitor a replication group, and connections to them.
 
 Reference = Mapping[str, str | None]
 
 
 @dataclass(frozen=True)
 class Watch:
-    """What is declared of the Sentinels that watch a dataset under `name`.
+    """The configuration of the Sentinels that monitor a replication group.
 
-    `set_name`: their StatefulSet in `namespace`; None where they are known by `hosts`, `<host>:<port>` each, alone.
-    `ids`: their fixed ids, by ordinal. `credentials`: how to sign in at them, `monitor_as`: how they sign in at the
-    servers (None: as this program does). `any_quorum`: a quorum of less than a majority is meant. `own`: they belong
-    to the instance.
+    Attributes:
+        name: The master name under which they monitor the group.
+        set_name: Their StatefulSet in `namespace`, or None if they are known only by `hosts`.
+        hosts: One `<host>:<port>` per Sentinel.
+        ids: Their fixed Sentinel IDs, by ordinal.
+        credentials: The Secret reference for authenticating to the Sentinels.
+        monitor_as: The Secret reference with which they authenticate to the servers. None means the credentials that
+            this program uses.
+        any_quorum: A quorum below a majority is intentional.
+        own: The Sentinels belong to this instance.
     """
 
     name: str
@@ -63,13 +72,13 @@ class Watch:
 
     @property
     def addresses(self) -> tuple[Address, ...]:
-        """Where they listen, by ordinal."""
-        return tuple(address_of(told) for told in self.hosts)
+        """The Sentinels' addresses, ordered by ordinal."""
+        return tuple(address_of(host) for host in self.hosts)
 
     def is_same_set(self, other: Watch | None) -> bool:
-        """Whether both are about the same Sentinels and the same name there."""
-        mine = (self.name, self.set_name, self.namespace, None if self.set_name else self.hosts)
-        return other is not None and mine == (
+        """Return whether `other` refers to the same Sentinels and the same master name."""
+        key = (self.name, self.set_name, self.namespace, None if self.set_name else self.hosts)
+        return other is not None and key == (
             other.name,
             other.set_name,
             other.namespace,
@@ -78,14 +87,13 @@ class Watch:
 
 
 def watch_of(told: Mapping[str, Any] | None, namespace: str) -> Watch | None:
-    """The Sentinels that `sentinel` of `PrimaryAssignment` names; `namespace`: the instance's. None where there are
-    none. Pure.
+    """Parse the `sentinel` property of `PrimaryAssignment`. Returns None if it is empty.
 
-    Numbers may come as floats.
+    `namespace` is the instance's, and is the default for the Sentinels. Numbers may arrive as floats.
     """
     if not told:
         return None
-    standard = Parameters()
+    defaults = Parameters()
     return Watch(
         name=str(told["name"]),
         set_name=told.get("set") or None,
@@ -94,12 +102,12 @@ def watch_of(told: Mapping[str, Any] | None, namespace: str) -> Watch | None:
         replicas=int(told["replicas"]),
         quorum=int(told["quorum"]),
         parameters=Parameters(
-            down_after_ms=int(told.get("down_after_ms") or standard.down_after_ms),
-            failover_timeout_ms=int(told.get("failover_timeout_ms") or standard.failover_timeout_ms),
-            parallel_syncs=int(told.get("parallel_syncs") or standard.parallel_syncs),
+            down_after_ms=int(told.get("down_after_ms") or defaults.down_after_ms),
+            failover_timeout_ms=int(told.get("failover_timeout_ms") or defaults.failover_timeout_ms),
+            parallel_syncs=int(told.get("parallel_syncs") or defaults.parallel_syncs),
         ),
         port=int(told.get("port") or SENTINEL_PORT),
-        ids={int(ordinal): str(one) for ordinal, one in (told.get("ids") or {}).items()},
+        ids={int(ordinal): str(sentinel_id) for ordinal, sentinel_id in (told.get("ids") or {}).items()},
         credentials=told.get("credentials"),
         monitor_as=told.get("monitor_as"),
         any_quorum=bool(told.get("any_quorum")),
@@ -108,15 +116,21 @@ def watch_of(told: Mapping[str, Any] | None, namespace: str) -> Watch | None:
 
 
 def watch_in_status(told: Mapping[str, Any] | None, namespace: str, instance: str) -> Watch | None:
-    """As `watch_of`, of what the status of an instance tells. Errors: StatusNotBelieved. Pure.
+    """Parse and validate the Sentinel configuration in an instance's status. Returns None if there is none.
 
-    Its agents may write there, too. Whoever has broken into one could else have any Secret of the namespace read by
-    people, who may read them all, and sent to a host of his. So a set is signed in at with its own Secret alone.
+    Agents can write the status. A compromised agent could name any Secret in the namespace and a host that the attacker
+    controls, and a user with wider permissions would then read that Secret and send it there. So only the Sentinel
+    set's own Secret is accepted.
+
+    Raises:
+        StatusNotBelieved: The master name, the namespace or a Secret is not the expected one.
     """
     watch = watch_of(told, namespace)
     if watch is None:
         return None
-    secrets = {one.get("secretName") for one in (watch.credentials, watch.monitor_as) if one is not None}
+    secrets = {
+        reference.get("secretName") for reference in (watch.credentials, watch.monitor_as) if reference is not None
+    }
     is_own = (watch.name, watch.namespace) == (monitored_name(instance, namespace), namespace)
     if not is_own or secrets - {watch.set_name}:
         raise StatusNotBelieved(
@@ -128,7 +142,7 @@ def watch_in_status(told: Mapping[str, Any] | None, namespace: str, instance: st
 
 
 def described(watch: Watch) -> dict[str, Any]:
-    """What `watch_of` reads again. Pure."""
+    """Serialize the configuration in the form that `watch_of` parses."""
     return {
         "name": watch.name,
         "set": watch.set_name,
@@ -140,7 +154,7 @@ def described(watch: Watch) -> dict[str, Any]:
         "failover_timeout_ms": watch.parameters.failover_timeout_ms,
         "parallel_syncs": watch.parameters.parallel_syncs,
         "port": watch.port,
-        "ids": {str(ordinal): one for ordinal, one in watch.ids.items()},
+        "ids": {str(ordinal): sentinel_id for ordinal, sentinel_id in watch.ids.items()},
         "credentials": None if watch.credentials is None else dict(watch.credentials),
         "monitor_as": None if watch.monitor_as is None else dict(watch.monitor_as),
         "any_quorum": watch.any_quorum,
@@ -149,14 +163,14 @@ def described(watch: Watch) -> dict[str, Any]:
 
 
 def address_of(told: str) -> Address:
-    """The address of `<host>:<port>`. Pure."""
+    """Parse `<host>:<port>`. An IPv6 host may be in brackets."""
     host, _, port = told.rpartition(":")
     return Address(host.strip("[]"), int(port))
 
 
 @dataclass(frozen=True)
 class Members:
-    """The members of a dataset, by the names under which all others know them."""
+    """The members of a replication group, identified by their stable DNS names."""
 
     namespace: str
     instance: str
@@ -165,7 +179,7 @@ class Members:
 
     @property
     def addresses(self) -> Mapping[Member, Address]:
-        """The name and the port of each."""
+        """The DNS name and port of each member."""
         members = [Member(0, ordinal) for ordinal in range(self.replicas + 1)]
         names = {member: pod_name(self.instance, member) for member in members}
         return {m: Address(pod_host(self.instance, self.namespace, name), self.port) for m, name in names.items()}
@@ -173,7 +187,7 @@ class Members:
 
 @dataclass(frozen=True)
 class SentinelSide:
-    """The Sentinels that watch a dataset: the ways to them, what is declared of them, what they sign in with."""
+    """Everything needed to reconcile a group's Sentinels: spec, discovery, dialer and monitoring credentials."""
 
     watch: Watch
     spec: SentinelSpec
@@ -183,47 +197,51 @@ class SentinelSide:
 
 
 def side_of(watch: Watch, members: Members, api: Api, transport: str, servers: Credentials) -> SentinelSide:
-    """The ways to Sentinels. `servers`: how this program signs in at the servers.
+    """Read the Sentinels' credentials, and set up their discovery and dialer.
 
-    Errors: those of the API; SecretMissing.
+    `servers` is this program's credentials for the servers. Raises SecretMissing if a Secret is missing, and KubeError
+    if a request fails.
     """
-    at_sentinels = _credentials(watch, api, members.namespace, servers)
+    credentials = _sentinel_credentials(watch, api, members.namespace, servers)
     monitor_as = servers if watch.monitor_as is None else read_credentials(api, members.namespace, watch.monitor_as)
     directory: MemberDirectory = SentinelHosts(watch.hosts)
-    # Nobody's Pods, as far as is known here: whoever runs this has to reach them.
-    way, leaving = DIRECT, ()
+    # Sentinels without a known StatefulSet cannot be port-forwarded, so they must be reachable directly.
+    sentinel_transport, leaving = DIRECT, ()
     if watch.set_name:
         directory = pods = SentinelDirectory(api, watch.namespace, watch.set_name, watch.port)
-        way, leaving = transport, tuple(one for one in pods.there() if one.ordinal >= watch.replicas)
+        sentinel_transport, leaving = (
+            transport,
+            tuple(member for member in pods.there() if member.ordinal >= watch.replicas),
+        )
     return SentinelSide(
         watch=watch,
         spec=sentinel_spec(watch, members, monitor_as, leaving),
         directory=directory,
-        dialer=dialer_for(way, api, watch.namespace, at_sentinels),
+        dialer=dialer_for(sentinel_transport, api, watch.namespace, credentials),
         monitor_as=monitor_as,
     )
 
 
-def _credentials(watch: Watch, api: Api, namespace: str, servers: Credentials) -> Credentials:
-    """How this program signs in at Sentinels, and makes sure of them.
+def _sentinel_credentials(watch: Watch, api: Api, namespace: str, servers: Credentials) -> Credentials:
+    """Read the credentials for authenticating to the Sentinels and verifying their certificates.
 
-    Where the Secret with the certificates has gone since `watch` was written down, those of the servers do: the
-    authority is the same.
+    If their TLS Secret was deleted after `watch` was recorded, use the servers' certificates, which have the same CA.
     """
     try:
         return read_credentials(api, namespace, watch.credentials, "sentinel")
     except SecretMissing:
         if servers.certificates is None or watch.credentials is None or not watch.credentials.get("tls"):
             raise
-        known = read_credentials(api, namespace, {**watch.credentials, "tls": None}, "sentinel")
-        return replace(known, certificates=servers.certificates)
+        credentials = read_credentials(api, namespace, {**watch.credentials, "tls": None}, "sentinel")
+        return replace(credentials, certificates=servers.certificates)
 
 
 def former_side_of(
     watch: Watch | None, members: Members, api: Api, transport: str, servers: Credentials
 ) -> SentinelSide | None:
-    """As `side_of`, of those that watched a dataset until now. None where none did, or where they were deleted since:
-    then their Secret may be gone, too.
+    """Call `side_of` for the Sentinels that previously monitored the group.
+
+    Returns None if there were none, or if they have been deleted, in which case their Secret may be gone too.
     """
     if watch is None or (watch.set_name and not SentinelDirectory(api, watch.namespace, watch.set_name).there()):
         return None
@@ -233,7 +251,7 @@ def former_side_of(
 def sentinel_spec(
     watch: Watch, members: Members, monitor_as: Credentials, leaving: tuple[Sentinel, ...] = ()
 ) -> SentinelSpec:
-    """What is declared to the Sentinels. Pure."""
+    """Build the data plane's spec for the Sentinels."""
     return SentinelSpec(
         name=watch.name,
         servers=members.addresses,
@@ -249,12 +267,16 @@ def sentinel_spec(
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# One look at a dataset as a whole, servers, Sentinels, the Lease and the endpoints, and what it means. Only reads.
+# Read-only observation of the servers, the Sentinels, the primary Lease and the EndpointSlices.
 
 
 @dataclass(frozen=True)
 class ReplicationObservation:
-    """What was seen. `spec` is the one that was planned with, with what is decided of who the primary is."""
+    """One observation of a replication group, with its report.
+
+    `spec` includes the primary that the Sentinels, the Lease or the status named. `watchers` is the observed state of
+    the Sentinels. It and `side` are None without Sentinels.
+    """
 
     spec: ReplicationSpec
     view: ReplicationView
@@ -265,12 +287,12 @@ class ReplicationObservation:
 
     @property
     def plan(self) -> Plan[Action]:
-        """What is to be done at the servers."""
+        """The next steps for the servers."""
         return plan(self.spec, self.view)
 
     @property
     def plan_of_sentinels(self) -> Plan[SentinelAction]:
-        """What is to be done at the Sentinels."""
+        """The next steps for the Sentinels."""
         if self.side is None or self.watchers is None:
             return Done()
         return plan_sentinels(self.side.spec, self.watchers)
@@ -286,75 +308,86 @@ def look_at(
     by_lease: bool = False,
     recorded: int | None = None,
 ) -> ReplicationObservation:
-    """Asks everybody once. `by_lease`: the agents fail over by a Lease. `recorded`: who was the primary last, as the
-    status tells. Errors: those of the API.
+    """Observe a replication group once. Raises KubeError if an API request fails.
+
+    Args:
+        side: The group's Sentinels, if it uses Sentinel failover.
+        by_lease: The group uses Lease failover.
+        recorded: The ordinal of the last primary according to the status.
     """
     api, namespace, instance = directory.api, directory.namespace, directory.instance
     endpoints = directory()
     view = observe(spec, endpoints, dialer, timeout_s=timeout_s)
-    watchers: SentinelsView | None = None
+    sentinels_view: SentinelsView | None = None
     decided = replace(spec, last_primary=recorded)
     if side is not None:
-        watchers = observe_sentinels(side.spec, side.directory(), endpoints, side.dialer, dialer, timeout_s=timeout_s)
-        decided = by_word(spec, word_of(side.spec, watchers.outcomes), recorded)
+        sentinels_view = observe_sentinels(
+            side.spec, side.directory(), endpoints, side.dialer, dialer, timeout_s=timeout_s
+        )
+        decided = by_word(spec, word_of(side.spec, sentinels_view.outcomes), recorded)
     elif by_lease:
         lease = read_primacy(api, namespace, instance)
         decided = by_holder(spec, lease.holder.member if lease and lease.holder else None, recorded)
-    found = together(
+    combined = together(
         report(decided, view),
-        None if side is None or watchers is None else report_sentinels(side.spec, watchers),
+        None if side is None or sentinels_view is None else report_sentinels(side.spec, sentinels_view),
         endpoints_condition(api, namespace, instance, wanted_endpoints(decided, view, endpoints)),
         formed=spec.formed,
     )
-    return ReplicationObservation(decided, view, endpoints, found, watchers, side)
+    return ReplicationObservation(decided, view, endpoints, combined, sentinels_view, side)
 
 
 def by_word(spec: ReplicationSpec, word: ReportedPrimary, recorded: int | None) -> ReplicationSpec:
-    """The specification where Sentinels decide. Pure."""
+    """Return the spec with the primary that the Sentinels report, or with `recorded` if they report none."""
     primary = recorded if word.primary is None else word.primary.ordinal
     return replace(spec, decided_elsewhere=word.decides, last_primary=primary)
 
 
 def by_holder(spec: ReplicationSpec, holder: Member | None, recorded: int | None) -> ReplicationSpec:
-    """The specification where the holder of the Lease is the primary, once anybody has held it. Pure."""
+    """Return the spec with the Lease holder as the primary, or with `recorded` if the Lease has no holder."""
     if holder is None:
         return replace(spec, last_primary=recorded)
     return replace(spec, decided_elsewhere=True, last_primary=holder.ordinal)
 
 
 def wanted_endpoints(spec: ReplicationSpec, view: ReplicationView, endpoints: Mapping[Member, Endpoint]) -> Wanted:
-    """Who is to be behind the Services, by this look. Pure."""
-    k = ReplicationState(spec, view)
-    primary = decide_primary(k).primary
+    """Return the endpoints that the `-rw` and `-ro` Services should have according to this observation."""
+    state = ReplicationState(spec, view)
+    primary = decide_primary(state).primary
     if primary is None or primary.member not in endpoints:
         return Wanted()
-    in_sync = [m for m, node in k.nodes.items() if node is not primary and m in endpoints and k.in_sync(node, primary)]
+    in_sync = [
+        m for m, node in state.nodes.items() if node is not primary and m in endpoints and state.in_sync(node, primary)
+    ]
     return wanted(endpoints[primary.member], [endpoints[member] for member in in_sync])
 
 
 def endpoints_condition(api: Api, namespace: str, instance: str, what: Wanted) -> Condition:
-    """Whether the Services lead to whom they should. Errors: those of the API."""
+    """Return the condition that compares the EndpointSlices with `what`. Raises KubeError if a request fails."""
     if what.rw is None:
         return Condition(ENDPOINTS, Status.UNKNOWN, "NoPrimary", "it isn't known who the primary is")
-    wrong: list[str] = []
+    problems: list[str] = []
     for name, endpoints in ((primary_service_name(instance), what.rw), (replicas_service_name(instance), what.ro)):
-        known = api.find(slice_path(namespace, name))
-        if known is None:
-            wrong.append(f"{name} has no EndpointSlice")
-        elif filled(known, endpoints or ()) is not None:
-            wrong.append(f"{name} doesn't lead to {', '.join(str(one.member) for one in endpoints or ())}")
-    if wrong:
-        return Condition(ENDPOINTS, Status.FALSE, "NotAsSeen", "; ".join(wrong))
+        endpoint_slice = api.find(slice_path(namespace, name))
+        if endpoint_slice is None:
+            problems.append(f"{name} has no EndpointSlice")
+        elif filled(endpoint_slice, endpoints or ()) is not None:
+            problems.append(f"{name} doesn't lead to {', '.join(str(endpoint.member) for endpoint in endpoints or ())}")
+    if problems:
+        return Condition(ENDPOINTS, Status.FALSE, "NotAsSeen", "; ".join(problems))
     return Condition(ENDPOINTS, Status.TRUE, "AsSeen")
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Leads a dataset's clients to the right members while somebody works on it, by each look that is taken.
+# EndpointSlice updates during a reconcile.
 
 
 @dataclass
 class EndpointUpdater:
-    """See the module. `tell` takes a line for each slice that was written, and for what couldn't be."""
+    """A writer that keeps the EndpointSlices in line with each observation during a reconcile.
+
+    `tell` receives a progress line for each slice that is written and for each failure other than a conflict.
+    """
 
     api: Api
     namespace: str
@@ -363,22 +396,22 @@ class EndpointUpdater:
     _led: Wanted | None = None
 
     def follow(self, spec: ReplicationSpec, view: ReplicationView) -> None:
-        """Write the endpoints, where others are called for than before. What can't be written is at the next look.
+        """Write the EndpointSlices if the desired endpoints have changed. The next call retries a failed write.
 
-        Where it is known who the primary is, or somebody else decides that, nobody is led to another one that later
-        looks wouldn't go by: what that one took would be dropped.
+        If a primary is recorded or is elected externally, nothing is written until the primary is settled (see
+        `settled_primary`). Otherwise clients could write to a server that is later demoted, and lose those writes.
         """
-        known = spec.decided_elsewhere or spec.last_primary is not None
-        if known and settled_primary(ReplicationState(spec, view)) is None:
+        primary_known = spec.decided_elsewhere or spec.last_primary is not None
+        if primary_known and settled_primary(ReplicationState(spec, view)) is None:
             return
-        what = wanted_endpoints(spec, view, {member: node.endpoint for member, node in view.nodes.items()})
-        if what == self._led:
+        desired = wanted_endpoints(spec, view, {member: node.endpoint for member, node in view.nodes.items()})
+        if desired == self._led:
             return
         try:
-            for line in write_endpoints(self.api, self.namespace, self.instance, what):
+            for line in write_endpoints(self.api, self.namespace, self.instance, desired):
                 self.tell(f"clients go to {line}")
-            self._led = what
+            self._led = desired
         except ApiConflict:
-            pass  # somebody else wrote: the next look tells what is to be there now
+            pass  # A concurrent write. The next observation determines the endpoints again.
         except KubeError as error:
             self.tell(f"clients can't be led: {error}")

@@ -1,4 +1,4 @@
-"""Passwords in Kubernetes Secrets: read by name and key, and generated if missing."""
+"""Passwords and TLS certificates in Kubernetes Secrets: reading them, and generating a missing password."""
 
 from __future__ import annotations
 
@@ -15,10 +15,12 @@ from valkeyctl.kube.errors import ApiConflict, ApiNotFound, OwnedByOthers, Secre
 from valkeyctl.kube.labels import OWNER_ANNOTATION, PASSWORD_VOLUME, SERVER_CONTAINER, TLS_VOLUME, secret_name, selector
 
 LENGTH = 32
-#: Letters and digits only: 190 bits at this length, and nothing that a shell, a URL or a config file would take amiss.
+#: Letters and digits give 190 bits at this length, and need no escaping in a shell, a URL or a config file.
 ALPHABET = string.ascii_letters + string.digits
 _ATTEMPTS = 5
-_GENERATED = "`pulumi up` makes it anew; where servers still run with the lost one, it says how to put that back."
+_GENERATED_REMEDY = (
+    "`pulumi up` makes it anew; where servers still run with the lost one, it says how to put that back."
+)
 
 
 def read_credentials(
@@ -29,11 +31,18 @@ def read_credentials(
     *,
     instance: str = "",
 ) -> Credentials:
-    """The user and password that `{"user": …, "secretName": …, "key": …, "tls": …}` names; none where it is None.
+    """Read the credentials that a Secret reference names.
 
-    `tls`: the Secret with the certificates, where the servers speak TLS. Errors: SecretMissing, naming the Secret and
-    the setting (`hint`) that refers to it; of the Secret that is generated for `instance`, which nobody declares and
-    nobody has to make, that `up` makes it.
+    Args:
+        reference: `{"user": …, "secretName": …, "key": …, "tls": …}`, or None for empty credentials. `tls` names the
+            certificate Secret if the servers use TLS.
+        hint: The setting that refers to the Secret, for error messages.
+        instance: If the Secret is this instance's generated one, errors advise running `pulumi up` instead of creating
+            the Secret by hand.
+
+    Raises:
+        SecretMissing: A Secret or key is missing, or its value is empty or not UTF-8.
+        KubeError: An API request failed.
     """
     if reference is None:
         return Credentials()
@@ -41,29 +50,29 @@ def read_credentials(
     generated = bool(instance) and name == secret_name(instance)
     certificates = read_certificates(api, namespace, str(reference["tls"])) if reference.get("tls") else None
     try:
-        (password,) = _read(api, namespace, name, (key,), hint)
+        (password,) = _read_keys(api, namespace, name, (key,), hint)
         return Credentials(reference.get("user"), password, certificates)
     except SecretMissing as error:
         if not generated:
             raise
-        raise SecretMissing(error.what, where="the generated password", remedy=_GENERATED) from error
+        raise SecretMissing(error.what, where="the generated password", remedy=_GENERATED_REMEDY) from error
 
 
 def read_certificates(api: Api, namespace: str, name: str, hint: str = "tls.secretName") -> Certificates:
-    """What a Secret has for servers that speak TLS. Errors: SecretMissing, as above; those of the API."""
-    return Certificates(*_read(api, namespace, name, (AUTHORITY, CERTIFICATE, KEY), hint))
+    """Read the CA, certificate and key from a TLS Secret. Raises the same errors as `read_credentials`."""
+    return Certificates(*_read_keys(api, namespace, name, (AUTHORITY, CERTIFICATE, KEY), hint))
 
 
-def _read(api: Api, namespace: str, name: str, keys: Sequence[str], hint: str) -> list[str]:
-    """The texts under some keys of one Secret."""
-    found = api.find(path_of("v1", "secrets", namespace, name))
-    if found is None:
+def _read_keys(api: Api, namespace: str, name: str, keys: Sequence[str], hint: str) -> list[str]:
+    """Read the decoded values of `keys` from one Secret."""
+    secret = api.find(path_of("v1", "secrets", namespace, name))
+    if secret is None:
         raise SecretMissing(f"namespace {namespace} has no Secret '{name}'", where=hint, remedy="Create it first.")
-    data: dict[str, str] = found.get("data") or {}
-    return [_text(data, key, f"Secret '{name}' in namespace {namespace}", hint) for key in keys]
+    data: dict[str, str] = secret.get("data") or {}
+    return [_decode_key(data, key, f"Secret '{name}' in namespace {namespace}", hint) for key in keys]
 
 
-def _text(data: Mapping[str, str], key: str, secret: str, hint: str) -> str:
+def _decode_key(data: Mapping[str, str], key: str, secret: str, hint: str) -> str:
     if key not in data:
         listed = ", ".join(sorted(data)) or "none"
         raise SecretMissing(
@@ -81,53 +90,56 @@ def _text(data: Mapping[str, str], key: str, secret: str, hint: str) -> str:
 
 
 def has_key(secret: Object | None, key: str) -> bool:
-    """Whether a Secret holds something under the key."""
+    """Return whether the Secret exists and has a non-empty value for the key."""
     return bool(secret is not None and (secret.get("data") or {}).get(key))
 
 
 def mounted_password(workloads: Iterable[Object]) -> dict[str, str | None] | None:
-    """Where the servers of these StatefulSets have their password from, as `read_credentials` takes it; None where that
-    isn't known. Pure.
-    """
-    templates = ((one.get("spec") or {}).get("template") or {} for one in workloads)
-    return next(_references(templates), None)
+    """Return the password Secret that these StatefulSets mount, as a reference for `read_credentials`, or None."""
+    templates = ((workload.get("spec") or {}).get("template") or {} for workload in workloads)
+    return next(_password_references(templates), None)
 
 
 def password_in_use(pods: Iterable[Object]) -> dict[str, str | None] | None:
-    """The same of the servers in these Pods: where most have it from, since after an `up` that failed some may have
-    another one. Pure.
+    """Return the password Secret that most of these Pods mount, as a reference for `read_credentials`, or None.
+
+    After a failed `pulumi up`, some Pods may mount a different Secret.
     """
-    found = list(_references(pods))
-    return max(found, key=found.count, default=None)
+    references = list(_password_references(pods))
+    return max(references, key=references.count, default=None)
 
 
 def running_servers(api: Api, namespace: str, instance: str) -> list[Object]:
-    """The Pods of an instance that run, and so have a password. Errors: those of the API."""
+    """List the instance's running Pods, which have a password in use. Raises KubeError if the request fails."""
     return [
         pod for pod in api.items(path_of("v1", "pods", namespace), {"labelSelector": selector(instance)}) if runs(pod)
     ]
 
 
 def runs(pod: Object) -> bool:
-    """Whether a Pod runs and stays. One that is being deleted, as after a `destroy` a moment ago, is spoken to by
-    nobody any more.
+    """Return whether a Pod is running and not terminating.
+
+    A terminating Pod, such as one left by a recent `pulumi destroy`, receives no more connections.
     """
     return not terminating(pod) and (pod.get("status") or {}).get("phase") == "Running"
 
 
 def copying(namespace: str, pods: Iterable[Object], name: str, key: str, *, owner: str = "") -> str:
-    """The commands that copy the password of the first of these servers into a Secret; `owner`: of a generated one."""
-    pod = next(str(one["metadata"]["name"]) for one in pods)
-    # Applied, since the Secret may be there already, without this key; by the server, or kubectl would write the
-    # password into an annotation, too.
+    """Return kubectl commands that copy the password from the first of these Pods into the Secret `name`.
+
+    Pass `owner` for a generated Secret, to also set its owner annotation.
+    """
+    pod = next(str(server["metadata"]["name"]) for server in pods)
+    # Use `apply` because the Secret may exist without this key. Client-side apply would copy the password into an
+    # annotation, so it must be server-side.
     lines = (
         f"  kubectl -n {namespace} exec {pod} -c {SERVER_CONTAINER} -- cat /run/valkey/password |\n"
         f"    kubectl -n {namespace} create secret generic {name} --from-file={key}=/dev/stdin --dry-run=client "
         "-o yaml |\n"
         f"    kubectl -n {namespace} apply --server-side -f -"
     )
-    mark = f"\n  kubectl -n {namespace} annotate --overwrite secret {name} {OWNER_ANNOTATION}={owner}"
-    return f"{lines}{mark}" if owner else lines
+    annotate = f"\n  kubectl -n {namespace} annotate --overwrite secret {name} {OWNER_ANNOTATION}={owner}"
+    return f"{lines}{annotate}" if owner else lines
 
 
 def ensure_password(
@@ -140,29 +152,33 @@ def ensure_password(
     labels: Mapping[str, str],
     instance: str = "",
 ) -> None:
-    """Generates a password into the key of our Secret, unless it is there. Idempotent; returns nothing on purpose.
+    """Generate a password under `key` in the Secret `name`, unless there is one. Idempotent.
 
-    `owners`: the owner, then what it was called before. Errors: OwnedByOthers where the Secret exists and carries no
-    owner, or another; ApiConflict where others keep writing it; SecretMissing where servers of `instance` run with a
-    password that the Secret no longer has: another one would lock everybody out.
+    The password is deliberately not returned. `owners` is the current owner followed by its former names.
+
+    Raises:
+        OwnedByOthers: The Secret exists with another owner, or none.
+        ApiConflict: Concurrent writes caused every attempt to fail.
+        SecretMissing: The password is missing while servers of `instance` are running. A new one would lock out all
+            clients.
     """
     collection = path_of("v1", "secrets", namespace)
-    wanted: Object = {"metadata": {"labels": dict(labels), "annotations": {OWNER_ANNOTATION: owners[0]}}}
+    patch: Object = {"metadata": {"labels": dict(labels), "annotations": {OWNER_ANNOTATION: owners[0]}}}
     for attempt in range(_ATTEMPTS):
         try:
-            known = api.find(f"{collection}/{name}")
-            if known is None:
-                _refuse_beside_servers(api, namespace, name, key=key, owner=owners[0], instance=instance)
-                api.create(collection, _new(namespace, name, wanted["metadata"], key))
+            existing = api.find(f"{collection}/{name}")
+            if existing is None:
+                _refuse_if_servers_run(api, namespace, name, key=key, owner=owners[0], instance=instance)
+                api.create(collection, _new_secret(namespace, name, patch["metadata"], key))
                 return
-            refuse_foreign_secret(known, *owners)
-            if has_key(known, key):
-                api.merge(f"{collection}/{name}", wanted)
+            refuse_foreign_secret(existing, *owners)
+            if has_key(existing, key):
+                api.merge(f"{collection}/{name}", patch)
                 return
-            _refuse_beside_servers(api, namespace, name, key=key, owner=owners[0], instance=instance)
-            # Only over what was read: of two that generate, one wins, and both then see the same password.
-            version = {"resourceVersion": known["metadata"]["resourceVersion"]}
-            metadata = {**wanted["metadata"], **version}
+            _refuse_if_servers_run(api, namespace, name, key=key, owner=owners[0], instance=instance)
+            # With the resourceVersion, only one of two concurrent writers succeeds, and both use its password.
+            version = {"resourceVersion": existing["metadata"]["resourceVersion"]}
+            metadata = {**patch["metadata"], **version}
             api.merge(f"{collection}/{name}", {"metadata": metadata, "stringData": {key: generate()}})
         except (ApiConflict, ApiNotFound):
             if attempt == _ATTEMPTS - 1:
@@ -172,7 +188,7 @@ def ensure_password(
 
 
 def refuse_foreign_secret(known: Object, *owners: str) -> None:
-    """Raises OwnedByOthers where an existing Secret is not one of the owners'."""
+    """Raise OwnedByOthers unless the Secret's owner annotation is one of `owners`."""
     owner = str((known["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or "")
     if owner not in owners:
         raise OwnedByOthers(
@@ -182,11 +198,11 @@ def refuse_foreign_secret(known: Object, *owners: str) -> None:
 
 
 def generate() -> str:
-    """A new password."""
+    """Return a new random password."""
     return "".join(secrets.choice(ALPHABET) for _ in range(LENGTH))
 
 
-def _new(namespace: str, name: str, metadata: Object, key: str) -> Object:
+def _new_secret(namespace: str, name: str, metadata: Object, key: str) -> Object:
     return {
         "apiVersion": "v1",
         "kind": "Secret",
@@ -197,34 +213,34 @@ def _new(namespace: str, name: str, metadata: Object, key: str) -> Object:
 
 
 def mounted_certificates(pod: Object) -> str:
-    """The Secret with the certificates of the server, or the Sentinel, in a Pod; "" where it speaks in plaintext."""
-    return next((str(secret["secretName"]) for secret in _mounted(pod, TLS_VOLUME)), "")
+    """Return the name of the TLS Secret that a server or Sentinel Pod mounts, or "" if it does not use TLS."""
+    return next((str(secret["secretName"]) for secret in _mounted_secrets(pod, TLS_VOLUME)), "")
 
 
 def signs_in_by(pod: Object, name: str | None) -> bool:
-    """Whether a server has its password from this Secret."""
-    return any(one.get("secretName") == name for one in _mounted(pod))
+    """Return whether the Pod mounts the Secret `name` as its password."""
+    return any(secret.get("secretName") == name for secret in _mounted_secrets(pod))
 
 
-def _references(pods: Iterable[Object]) -> Iterator[dict[str, str | None]]:
+def _password_references(pods: Iterable[Object]) -> Iterator[dict[str, str | None]]:
     for pod in pods:
         tls = {"tls": certificates} if (certificates := mounted_certificates(pod)) else {}
-        for secret in _mounted(pod):
+        for secret in _mounted_secrets(pod):
             keys = [str(item["key"]) for item in secret.get("items") or []]
             yield {"user": None, "secretName": str(secret["secretName"]), "key": (*keys, "password")[0], **tls}
 
 
-def _mounted(pod: Object, volume: str = PASSWORD_VOLUME) -> list[Object]:
-    """The Secret that a Pod, or a template of Pods, mounts for its server as this volume, if there is one."""
+def _mounted_secrets(pod: Object, volume: str = PASSWORD_VOLUME) -> list[Object]:
+    """Return the Secret source of the named volume in a Pod or Pod template, as a list of at most one item."""
     volumes = (pod.get("spec") or {}).get("volumes") or []
-    secrets: list[Object] = [one.get("secret") or {} for one in volumes if one.get("name") == volume]
+    secrets: list[Object] = [entry.get("secret") or {} for entry in volumes if entry.get("name") == volume]
     return [secret for secret in secrets if secret.get("secretName")]
 
 
-def _refuse_beside_servers(api: Api, namespace: str, name: str, *, key: str, owner: str, instance: str) -> None:
-    if name != secret_name(instance):  # its Sentinels': no server has it
+def _refuse_if_servers_run(api: Api, namespace: str, name: str, *, key: str, owner: str, instance: str) -> None:
+    if name != secret_name(instance):  # The Sentinels' Secret, which holds no server's password.
         return
-    # Also where they have theirs from another Secret: by this one Pods would be made that they don't let in.
+    # Refuse even if the servers mount another Secret: they would reject new Pods that use the new password.
     running = running_servers(api, namespace, instance)
     if running:
         raise SecretMissing(

@@ -32,23 +32,23 @@ from valkeyctl.kube.labels import (
 )
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The status ConfigMap of an instance: phase, conditions, what is declared, what was done. Holds nothing secret.
+# The status ConfigMap: phase, conditions, a summary of the desired state, and the applied steps. It has no secrets.
 #
-# It outlives a failed `up`, tells `valkeyctl status` what to look for, and tells the shard guards when a whole instance
-# is being destroyed.
+# It survives a failed `pulumi up`. `valkeyctl status` reads from it what to expect, and the shard guards read whether
+# the whole instance is being destroyed.
 
-_DONE_KEPT = 100
+_MAX_STEPS_KEPT = 100
 
 
 @dataclass(frozen=True)
 class Declared:
-    """What the program declares of an instance: enough to look at it with nothing but a kubeconfig.
+    """A summary of the desired state, sufficient to observe the instance with only a kubeconfig.
 
-    `credentials` name the Secret and its key, `{"user": …, "secretName": …, "key": …}`; never the password.
-    `persistent`: the members have volumes.
-
-    Of one dataset: `automatic_failover_s`, the duration of the Lease by which its agents fail over, None where they
-    don't; `sentinel`, the Sentinels that watch it, as `PrimaryAssignment` takes them.
+    Attributes:
+        credentials: A Secret reference, `{"user": …, "secretName": …, "key": …}`. Never the password itself.
+        persistent: The members have volumes.
+        automatic_failover_s: The duration of a replication group's primary Lease, or None without Lease failover.
+        sentinel: A replication group's Sentinels, in the form of the `sentinel` property of `PrimaryAssignment`.
     """
 
     shards: int
@@ -78,18 +78,22 @@ class FailureDetails:
 
 @dataclass(frozen=True)
 class InstanceStatus:
-    """What was last seen. `formed`: the instance was Ready once. `failure`: why the last converge ended, if badly, and
-    `failure_of`: whose that was, in the words of `observer`.
+    """The last observed state of an instance.
 
-    `finished`: an `up` has come to its good end, so that Pulumi's state has the topology; an instance may be formed
-    without it, where agents went on with what a killed `up` began.
-
-    `empty`: a dataset held no key when that was last known, so that disks which come back empty have lost nothing.
-
-    `shards`: how many a cluster had when an `up` last came to its good end; 0 where that isn't known.
-
-    `observer`: who saw it, "up of acme/valkey/prod" or "agent sessions-s0-0". `handed_over`: the token of the last
-    handover that a person declared and an `up` carried out.
+    Attributes:
+        layout: The slot ranges of each shard.
+        primaries: The primary's Pod of each shard.
+        done: Descriptions of the applied steps.
+        failure: The error of the last reconcile, or "" if it succeeded.
+        failure_of: The process whose reconcile failed, in the format of `observer`.
+        formed: The instance has been Ready before.
+        finished: A `pulumi up` has succeeded, so Pulumi's state includes the topology. An instance can be formed
+            without this, if agents completed the work of a killed `pulumi up`.
+        destroying: The whole instance is being deleted.
+        handed_over: The token of the last user-requested switchover that `pulumi up` performed.
+        empty: The replication group had no keys when last checked, so empty volumes do not indicate data loss.
+        shards: The cluster's shard count after the last successful `pulumi up`, or 0 if unknown.
+        observer: The process that made the observation: "up of acme/valkey/prod" or "agent sessions-s0-0".
     """
 
     phase: str
@@ -114,13 +118,13 @@ class InstanceStatus:
 
 
 def read_status(api: Api, namespace: str, instance: str) -> InstanceStatus | None:
-    """The status of an instance, None where the API server says that there is none.
+    """Read the instance's status. Returns None if there is none, and raises KubeError if a request fails.
 
-    That it was formed is known also where somebody deleted the status: what is declared to its agents says so too. Much
-    rests on it, such as whether data may go without consent.
+    `formed` is also taken from the desired-state ConfigMap, so it survives the deletion of the status. Safety decisions
+    depend on it, such as whether data may be lost without consent.
     """
-    known = api.find(path_of("v1", "configmaps", namespace, status_name(instance)))
-    status = None if known is None else parse_status(known)
+    config_map = api.find(path_of("v1", "configmaps", namespace, status_name(instance)))
+    status = None if config_map is None else parse_status(config_map)
     if status is not None and (status.formed or status.destroying):
         return status
     declared = api.find(path_of("v1", "configmaps", namespace, declared_name(instance)))
@@ -128,9 +132,9 @@ def read_status(api: Api, namespace: str, instance: str) -> InstanceStatus | Non
 
 
 def write_status(api: Api, namespace: str, instance: str, owner: str, status: InstanceStatus) -> None:
-    """Writes the status; what it does not name stays out. Idempotent. Errors: those of the API."""
+    """Write the whole status, removing the keys of unset fields. Idempotent. Raises KubeError if a request fails."""
     architecture = status.declared.architecture if status.declared else None
-    _put(api, namespace, instance, owner, render_status(status), architecture=architecture)
+    _upsert(api, namespace, instance, owner, render_status(status), architecture=architecture)
 
 
 def ensure_status(
@@ -142,52 +146,57 @@ def ensure_status(
     architecture: str = CLUSTER,
     remembered: Mapping[str, str] | None = None,
 ) -> None:
-    """Makes the status ConfigMap where there is none: agents may write into it and not make it. Idempotent.
+    """Create the status ConfigMap if it does not exist, because agents may patch it but not create it. Idempotent.
 
-    `remembered`: data of an earlier status, which a new one begins with.
+    `remembered` is the data of an earlier status, with which a newly created ConfigMap is initialized.
     """
-    _put(api, namespace, instance, owner, {}, architecture=architecture, begin=remembered)
+    _upsert(api, namespace, instance, owner, {}, architecture=architecture, begin=remembered)
 
 
 def write_seen(api: Api, namespace: str, instance: str, status: InstanceStatus) -> None:
-    """Writes what an agent saw: of the status only what an observation tells.
+    """Write the status fields that an agent observes.
 
-    What is `up`'s to say stays as it is: what is declared, and that the instance goes. That it was formed is said and
-    never taken back. Errors: those of the API; ApiNotFound where there is no status.
+    Fields that an observation does not determine, such as `declared` and `destroying`, are left unchanged. `formed` can
+    be set but is never cleared. Raises ApiNotFound if the status does not exist, or another KubeError.
     """
-    seen = {
+    data = {
         key: value
         for key, value in render_status(status).items()
         if key not in ("declared", "destroying", "empty", "finished", "handedOver", "shards")
     }
     if not status.formed:
-        seen.pop("formed")
-    api.merge(path_of("v1", "configmaps", namespace, status_name(instance)), {"data": seen})
+        data.pop("formed")
+    api.merge(path_of("v1", "configmaps", namespace, status_name(instance)), {"data": data})
 
 
 def write_empty(api: Api, namespace: str, instance: str, *, empty: bool) -> None:
-    """Says whether a dataset holds no key. Idempotent. Errors: those of the API; ApiNotFound without a status."""
+    """Record whether a replication group has no keys. Idempotent.
+
+    Raises ApiNotFound if the status does not exist, or another KubeError.
+    """
     path = path_of("v1", "configmaps", namespace, status_name(instance))
     api.merge(path, {"data": {"empty": "true" if empty else None}})
 
 
 def mark_destroying(api: Api, namespace: str, instance: str, owner: str) -> str:
-    """Says that the whole instance goes, so that its guards let go and no agent heals what is being destroyed.
+    """Mark the instance as being deleted, so that its guards allow the deletion and its agents stop healing.
 
-    No-op without namespace, or under another owner, whom it returns; else "".
+    Returns "" on success, or if the namespace does not exist. If the status has another owner, changes nothing and
+    returns that owner.
     """
-    known = api.find(path_of("v1", "configmaps", namespace, status_name(instance)))
-    if known is not None and (other := parse_status(known).owner) not in ("", owner):
+    config_map = api.find(path_of("v1", "configmaps", namespace, status_name(instance)))
+    if config_map is not None and (other := parse_status(config_map).owner) not in ("", owner):
         return other
     remove_declared(api, namespace, instance, owner)
     with suppress(ApiNotFound):
-        _put(api, namespace, instance, owner, {"destroying": "true", "observedAt": _now()})
+        _upsert(api, namespace, instance, owner, {"destroying": "true", "observedAt": _now()})
     return ""
 
 
 def remove_traces(api: Api, namespace: str, instance: str, owners: Collection[str]) -> None:
-    """Deletes what the lifecycle wrote for an instance, if one of the owners' is on it: its two ConfigMaps, its Leases
-    and its EndpointSlices.
+    """Delete the instance's status and desired-state ConfigMaps, Leases and EndpointSlices. Idempotent.
+
+    Only objects that belong to one of `owners` are deleted.
     """
     for version, plural, name in (
         ("v1", "configmaps", declared_name(instance)),
@@ -198,13 +207,13 @@ def remove_traces(api: Api, namespace: str, instance: str, owners: Collection[st
         ("discovery.k8s.io/v1", "endpointslices", replicas_service_name(instance)),
     ):
         path = path_of(version, plural, namespace, name)
-        known = api.find(path)
-        if known is not None and (known["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) in owners:
-            api.delete(path, uid=str(known["metadata"]["uid"]))
+        existing = api.find(path)
+        if existing is not None and (existing["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) in owners:
+            api.delete(path, uid=str(existing["metadata"]["uid"]))
 
 
 def render_status(status: InstanceStatus) -> dict[str, str | None]:
-    """The ConfigMap's data; None takes a key away. Pure."""
+    """Serialize the status as ConfigMap data for a merge patch, in which None removes a key."""
     declared = status.declared
     return {
         "phase": status.phase,
@@ -212,7 +221,7 @@ def render_status(status: InstanceStatus) -> dict[str, str | None]:
         "layout": _json(dict(status.layout)),
         "primaries": _json(dict(status.primaries)),
         "serverVersion": status.server_version,
-        "done": _json(list(status.done)[-_DONE_KEPT:]),
+        "done": _json(list(status.done)[-_MAX_STEPS_KEPT:]),
         "failure": status.failure or None,
         "failureOf": status.failure_of if status.failure and status.failure_of else None,
         "failureDetails": _json(_failure_details(status.failure_details)) if status.failure else None,
@@ -229,20 +238,20 @@ def render_status(status: InstanceStatus) -> dict[str, str | None]:
 
 
 def parse_status(known: Object) -> InstanceStatus:
-    """The status that a ConfigMap holds. What is missing or garbled in it reads as empty. Pure."""
+    """Parse a status ConfigMap. A key that is missing or is not valid JSON gets its default value."""
     data: dict[str, str] = known.get("data") or {}
-    declared = _loaded(data, "declared", None)
-    details = _loaded(data, "failureDetails", {})
+    declared = _load_json(data, "declared", None)
+    details = _load_json(data, "failureDetails", {})
     return InstanceStatus(
         phase=data.get("phase", ""),
         conditions=tuple(
             Condition(str(c["type"]), Status(c["status"]), str(c["reason"]), str(c.get("message") or ""))
-            for c in _loaded(data, "conditions", [])
+            for c in _load_json(data, "conditions", [])
         ),
         layout=parse_layout(data),
-        primaries=_loaded(data, "primaries", {}),
+        primaries=_load_json(data, "primaries", {}),
         server_version=data.get("serverVersion", ""),
-        done=tuple(_loaded(data, "done", [])),
+        done=tuple(_load_json(data, "done", [])),
         failure=data.get("failure", ""),
         failure_of=data.get("failureOf", ""),
         failure_details=FailureDetails(
@@ -277,18 +286,18 @@ def parse_status(known: Object) -> InstanceStatus:
 
 
 def parse_layout(data: Mapping[str, str]) -> Mapping[str, str]:
-    """The slots of each shard that a status' data tells, `{"s0": "0-5460"}`; empty where it tells none. Pure."""
-    return _loaded(data, "layout", {})
+    """Return the slot ranges by shard in a status ConfigMap's data, such as `{"s0": "0-5460"}`, or {} if absent."""
+    return _load_json(data, "layout", {})
 
 
 def recorded_primary(status: InstanceStatus | None) -> int | None:
-    """The ordinal of a dataset's member that was last seen to be the primary, as the status tells; else None. Pure."""
+    """Return the ordinal of a replication group's last primary according to the status, or None if unknown."""
     pod = status.primaries.get("s0", "") if status is not None else ""
     member = member_of_host(pod.rpartition("-s0-")[0], pod)
     return None if member is None else member.ordinal
 
 
-def _put(
+def _upsert(
     api: Api,
     namespace: str,
     instance: str,
@@ -298,7 +307,10 @@ def _put(
     architecture: str | None = None,
     begin: Mapping[str, str] | None = None,
 ) -> None:
-    """`architecture` None leaves what the labels say of it. `begin`: what is in it where it has to be made."""
+    """Merge `data` into the status ConfigMap, or create it from `begin` and `data` if it does not exist.
+
+    If `architecture` is None, the component label is left unchanged.
+    """
     collection = path_of("v1", "configmaps", namespace)
     labels = instance_labels(instance, architecture or CLUSTER)
     if architecture is None:
@@ -309,10 +321,10 @@ def _put(
     try:
         api.merge(path, patch)
     except ApiNotFound:
-        given = {**(begin or {}), **{key: value for key, value in data.items() if value is not None}}
+        initial = {**(begin or {}), **{key: value for key, value in data.items() if value is not None}}
         named = {**metadata, "name": status_name(instance), "namespace": namespace}
         try:
-            api.create(collection, {"apiVersion": "v1", "kind": "ConfigMap", "metadata": named, "data": given})
+            api.create(collection, {"apiVersion": "v1", "kind": "ConfigMap", "metadata": named, "data": initial})
         except ApiConflict:
             api.merge(path, patch)
 
@@ -331,7 +343,7 @@ def _failure_details(details: FailureDetails) -> dict[str, Any]:
 
 
 def _declared(declared: Declared) -> dict[str, Any]:
-    of_a_dataset: dict[str, Any] = {
+    replication_fields: dict[str, Any] = {
         "architecture": declared.architecture,
         "automaticFailoverSeconds": declared.automatic_failover_s,
         "sentinel": None if declared.sentinel is None else dict(declared.sentinel),
@@ -344,11 +356,11 @@ def _declared(declared: Declared) -> dict[str, Any]:
         "credentials": None if declared.credentials is None else dict(declared.credentials),
         "paused": declared.paused,
         "persistent": declared.persistent,
-        **({} if declared.architecture == CLUSTER else of_a_dataset),
+        **({} if declared.architecture == CLUSTER else replication_fields),
     }
 
 
-def _loaded(data: Mapping[str, str], key: str, default: Any) -> Any:
+def _load_json(data: Mapping[str, str], key: str, default: Any) -> Any:
     try:
         return json.loads(data[key])
     except (KeyError, ValueError):
@@ -364,23 +376,27 @@ def _now() -> str:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Kubernetes Events on an instance's StatefulSets: what was done, also when an `up` fails.
+# Kubernetes Events on an instance's StatefulSets, which record the applied steps even if `pulumi up` fails.
 #
-# The name of an event is made from what it says: saying the same again raises a count, and adds no object. An agent may
-# only create events (no right on them can be granted by name); its events bear the time in their names.
+# An Event's name is derived from its content, so a repetition increments `count` instead of adding an object. Agents
+# may only create Events, because RBAC cannot limit them to their own by name. The names of their Events therefore
+# include a timestamp.
 
 NORMAL, WARNING = "Normal", "Warning"
-#: An `up` writes at most so many; what a cluster of 128 shards does would drown everything else.
+#: The limit on step Events per `Recorder`. Without it, a cluster of 128 shards would flood the namespace.
 MAX_EVENTS = 64
-#: A phase is told on every StatefulSet of a small instance, and on the first of a large one.
+#: Up to this many shards, a phase is recorded on every StatefulSet. Above it, only on the first.
 MAX_TOLD_EACH = 12
 
 
 @dataclass
 class Recorder:
-    """Writes events of one instance. Never raises: what cannot be told must not stop what is being done.
+    """A writer of one instance's Events. API errors are not raised, because they must not abort the operation.
 
-    `create_only`: may not read or change events that are there.
+    Attributes:
+        create_only: The caller may not read or update existing Events.
+        written: The number of attempted writes.
+        failed: The last API error, or "".
     """
 
     api: Api
@@ -400,10 +416,10 @@ class Recorder:
         self._tell(sorted(shards)[:2] or [0], NORMAL, "TopologyChanged", message)
 
     def phase(self, phase: str, message: str, *, bad: bool) -> None:
-        """A phase that was reached."""
-        every = range(len(self._known)) if len(self._known) <= MAX_TOLD_EACH else range(1)
-        # However much there was to tell before: how it ended is said.
-        self._tell(every, WARNING if bad else NORMAL, phase, message, always=True)
+        """Record that a phase was reached, as a Warning if `bad` is true."""
+        shards = range(len(self._known)) if len(self._known) <= MAX_TOLD_EACH else range(1)
+        # The final outcome is exempt from `MAX_EVENTS`.
+        self._tell(shards, WARNING if bad else NORMAL, phase, message, always=True)
 
     def _tell(self, shards: Iterable[int], kind: str, reason: str, message: str, *, always: bool = False) -> None:
         for shard in shards:
@@ -418,12 +434,12 @@ class Recorder:
 
 
 def record(api: Api, about: Object, *, kind: str, reason: str, message: str, create_only: bool = False) -> None:
-    """Writes one event on an object, or raises the count of the same one. Errors: those of the API."""
+    """Create an Event on the object `about`, or increment the count of an identical one. Raises KubeError."""
     metadata = about["metadata"]
     namespace = str(metadata["namespace"])
     text = message[:1000]
-    mark = hashlib.sha256(f"{metadata['uid']} {kind} {reason} {text}".encode()).hexdigest()[:16]
-    name = f"{metadata['name']}.{mark}" + (f".{time.time_ns() // 1_000_000:x}" if create_only else "")
+    digest = hashlib.sha256(f"{metadata['uid']} {kind} {reason} {text}".encode()).hexdigest()[:16]
+    name = f"{metadata['name']}.{digest}" + (f".{time.time_ns() // 1_000_000:x}" if create_only else "")
     collection = path_of("v1", "events", namespace)
     now = datetime.datetime.now(tz=datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     body: Object = {
@@ -451,8 +467,8 @@ def record(api: Api, about: Object, *, kind: str, reason: str, message: str, cre
         api.create(collection, body)
     except ApiConflict:
         if create_only:
-            return  # Two of one millisecond say the same.
+            return  # An identical Event was created in the same millisecond.
         path = f"{collection}/{name}"
-        known = api.find(path)
-        if known is not None:
-            api.merge(path, {"count": int(known.get("count") or 1) + 1, "lastTimestamp": now})
+        existing = api.find(path)
+        if existing is not None:
+            api.merge(path, {"count": int(existing.get("count") or 1) + 1, "lastTimestamp": now})

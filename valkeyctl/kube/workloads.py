@@ -15,15 +15,16 @@ from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, SENTINEL_NAME, ZON
 from valkeyctl.kube.pods import NO_WORKLOAD, PodFacts, made_by
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Pods that are to be made anew: evicted, so that disruption budgets have their say, or deleted where nothing runs.
+# Pod replacement: by eviction, which respects PodDisruptionBudgets, or by direct deletion.
 
 TOO_MANY_REQUESTS = 429
 
 
 def evict(api: Api, namespace: str, pod: str, *, uid: str) -> str:
-    """Evicts this very Pod. "" when it goes, or has gone; else why it may not go now, in the API server's words.
+    """Evict the Pod if it still has this UID. Idempotent.
 
-    Idempotent. Errors: those of the API, ApiForbidden where the user lacks `create` on `pods/eviction`.
+    Returns "" if the eviction was accepted or the Pod is already gone. Otherwise returns the API server's reason for
+    refusing it for now. Raises ApiForbidden without `create` on `pods/eviction`, or another KubeError.
     """
     body: Object = {
         "apiVersion": "policy/v1",
@@ -34,7 +35,7 @@ def evict(api: Api, namespace: str, pod: str, *, uid: str) -> str:
     try:
         api.create(f"{path_of('v1', 'pods', namespace, pod)}/eviction", body)
     except (ApiNotFound, ApiConflict):
-        return ""  # Gone, or another Pod is there by now.
+        return ""  # The Pod is gone or has been replaced.
     except ApiBusy as error:
         if error.status != TOO_MANY_REQUESTS:
             raise
@@ -43,22 +44,25 @@ def evict(api: Api, namespace: str, pod: str, *, uid: str) -> str:
 
 
 def delete_now(api: Api, namespace: str, pod: str, *, uid: str) -> None:
-    """Deletes this very Pod and asks no budget: its server doesn't run, or a plan has weighed it. Idempotent."""
+    """Delete the Pod if it still has this UID, bypassing PodDisruptionBudgets. Idempotent.
+
+    Use this only if its server is not running, or a plan has established that the deletion is safe.
+    """
     try:
         api.delete(path_of("v1", "pods", namespace, pod), uid=uid)
     except ApiConflict:
-        return  # Another Pod is there by now.
+        return  # The Pod has been replaced.
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Pods whose StatefulSet was deleted around them (`kubectl delete statefulset --cascade=orphan`).
+# Orphaned Pods, left by `kubectl delete statefulset --cascade=orphan`.
 #
-# They run on, with their data. Nobody takes them for members, nor ends them, until a StatefulSet of that name is back.
+# They keep running with their data. They are neither treated as members nor deleted until their StatefulSet is back.
 
 
 @dataclass(frozen=True, order=True)
 class Orphan:
-    """One such Pod. `workload`: the StatefulSet that has made it."""
+    """An orphaned Pod. `workload` is the name of the StatefulSet that created it."""
 
     workload: str
     ordinal: int
@@ -66,60 +70,68 @@ class Orphan:
 
     @property
     def pod(self) -> str:
-        """Its name."""
+        """The Pod's name."""
         return f"{self.workload}-{self.ordinal}"
 
 
 def find_orphans(api: Api, namespace: str, name: str, is_ours: Callable[[str], bool]) -> list[Orphan]:
-    """Those of the instance or set of Sentinels of this name, in order. Only reads. Errors: those of the API.
+    """List the orphaned Pods of the instance or Sentinel set `name`, sorted. Read-only.
 
-    `is_ours` says it of the name of a StatefulSet.
+    `is_ours` selects the relevant StatefulSets by name. Raises KubeError if a request fails.
     """
     pods = api.items(
         path_of("v1", "pods", namespace), {"labelSelector": f"{INSTANCE_LABEL}={name}"}, metadata_only=True
     )
-    unowned = [one for one in map(_unowned, pods) if one is not None and is_ours(one.workload)]
-    # One that is there has let go of a Pod that lost a label, or is about to take it up.
-    gone = {
+    unowned = [orphan for orphan in map(_as_orphan, pods) if orphan is not None and is_ours(orphan.workload)]
+    # If the StatefulSet exists, it has either released a Pod that lost a label or is about to adopt the Pod.
+    deleted = {
         workload
-        for workload in {one.workload for one in unowned}
+        for workload in {orphan.workload for orphan in unowned}
         if api.find(path_of("apps/v1", "statefulsets", namespace, workload)) is None
     }
-    return sorted(one for one in unowned if one.workload in gone)
+    return sorted(orphan for orphan in unowned if orphan.workload in deleted)
 
 
 def with_orphans(api: Api, namespace: str, instance: str, facts: Sequence[PodFacts]) -> list[PodFacts]:
-    """The facts, telling which of the Pods without a StatefulSet are still there. Errors: those of the API."""
-    lacking = {fact.pod.rpartition("-")[0] for fact in facts if fact.reason == NO_WORKLOAD}
-    there = {one.pod for one in find_orphans(api, namespace, instance, lacking.__contains__)} if lacking else set[str]()
+    """Return the facts with `orphaned` set for Pods that outlived their StatefulSet. Raises KubeError on failure."""
+    deleted = {fact.pod.rpartition("-")[0] for fact in facts if fact.reason == NO_WORKLOAD}
+    orphaned = (
+        {orphan.pod for orphan in find_orphans(api, namespace, instance, deleted.__contains__)}
+        if deleted
+        else set[str]()
+    )
     return [
         replace(fact, orphaned=True, message=f"{fact.message}; the Pod is still there, and isn't asked without it")
-        if fact.pod in there
+        if fact.pod in orphaned
         else fact
         for fact in facts
     ]
 
 
-def _unowned(pod: Object) -> Orphan | None:
-    """Of a server or Sentinel that a StatefulSet has made, that nobody owns, and that stays."""
+def _as_orphan(pod: Object) -> Orphan | None:
+    """Return an Orphan for a non-terminating server or Sentinel Pod that a StatefulSet created and nothing owns."""
     metadata = pod["metadata"]
     workload, _, ordinal = str(metadata["name"]).rpartition("-")
     if metadata.get("ownerReferences") or terminating(pod) or not made_by(pod, workload):
         return None
-    known = (metadata.get("labels") or {}).get(NAME_LABEL) in ("valkey", SENTINEL_NAME) and ordinal.isdecimal()
-    return Orphan(workload, int(ordinal), str(metadata.get("uid") or "")) if known else None
+    recognized = (metadata.get("labels") or {}).get(NAME_LABEL) in ("valkey", SENTINEL_NAME) and ordinal.isdecimal()
+    return Orphan(workload, int(ordinal), str(metadata.get("uid") or "")) if recognized else None
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# On which nodes, and in which zones, an instance's Pods are.
+# The placement of an instance's Pods on Kubernetes nodes and in zones.
 
-_AT_ONCE = 8
+_MAX_PARALLEL = 8
 
 
 @dataclass(frozen=True)
 class Placement:
-    """`nodes`: the node of each member, those left out that aren't on any. `zones`: the zone of each node, those left
-    out of which it isn't known. `may_read`: whether nodes could be asked, where their Pods don't tell the zone.
+    """The Kubernetes nodes and zones of an instance's members.
+
+    Attributes:
+        nodes: The node of each scheduled member.
+        zones: The zone of each node whose zone is known.
+        may_read: False if a zone had to be read from a Node object and RBAC forbade that.
     """
 
     nodes: Mapping[Member, str] = field(default_factory=dict[Member, str])
@@ -128,10 +140,10 @@ class Placement:
 
 
 def placement_of(api: Api, facts: Sequence[PodFacts]) -> Placement:
-    """Where the members are whose Pods' facts are given.
+    """Return the nodes and zones of these Pods.
 
-    From Kubernetes 1.35 on Pods carry their node's zone, and nodes needn't be read; before, who may not read them knows
-    no zones. Errors: those of the API, but for that right.
+    Since Kubernetes 1.35, Pods carry their node's zone label. On older versions the zone is read from the Node, and
+    stays unknown if RBAC forbids that. Raises KubeError for other API failures.
     """
     nodes = {fact.member: fact.node for fact in facts if fact.node}
     zones = {fact.node: fact.zone for fact in facts if fact.node and fact.zone}
@@ -143,40 +155,42 @@ def placement_of(api: Api, facts: Sequence[PodFacts]) -> Placement:
 
 
 def read_nodes(api: Api, names: Iterable[str]) -> list[Object]:
-    """The nodes of these names that there are. Errors: those of the API; ApiForbidden where they may not be read."""
-    with ThreadPoolExecutor(max_workers=_AT_ONCE) as pool:
+    """Read the named Nodes that exist, in parallel. Raises ApiForbidden without permission, or another KubeError."""
+    with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
         found = pool.map(api.find, [path_of("v1", "nodes", None, name) for name in sorted(set(names))])
         return [node for node in found if node is not None]
 
 
 def zones_of(nodes: Iterable[Object]) -> dict[str, str]:
-    """The zone of each node that has one, by the node's name."""
-    told = ((str(node["metadata"]["name"]), (node["metadata"].get("labels") or {}).get(ZONE_LABEL)) for node in nodes)
-    return {name: str(zone) for name, zone in told if zone}
+    """Return the zone of each Node that has a zone label, by node name."""
+    pairs = ((str(node["metadata"]["name"]), (node["metadata"].get("labels") or {}).get(ZONE_LABEL)) for node in nodes)
+    return {name: str(zone) for name, zone in pairs if zone}
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What Kubernetes tells of an instance that is declared to be paused.
+# The Pods of an instance that should be paused.
 
-_SHOWN = 6
+_MAX_PODS_SHOWN = 6
 
 
 def running_pods(directory: Directory | NamedDirectory) -> tuple[str, ...]:
-    """The Pods that there are all the same, whatever their state, and those that StatefulSets ask for; by name.
+    """Return the sorted names of the Pods that exist in any state or that a StatefulSet's `replicas` asks for.
 
-    Errors: those of the API.
+    Raises KubeError if a request fails.
     """
-    wanted = {
+    requested = {
         f"{workload['metadata']['name']}-{ordinal}"
         for workload in directory.workloads()
         for ordinal in range(int((workload.get("spec") or {}).get("replicas") or 0))
     }
-    return tuple(sorted({str(pod["metadata"]["name"]) for pod in directory.pods()} | wanted))
+    return tuple(sorted({str(pod["metadata"]["name"]) for pod in directory.pods()} | requested))
 
 
 def paused_condition(running: Sequence[str]) -> Condition:
-    """The condition Paused, where these Pods run, or are about to, that shouldn't."""
+    """Return the Paused condition, which is true if `running` (see `running_pods`) is empty."""
     if not running:
         return Condition("Paused", Status.TRUE, "NoPods", "all Pods are stopped; their volumes stay")
-    more = f" and {len(running) - _SHOWN} more" if len(running) > _SHOWN else ""
-    return Condition("Paused", Status.FALSE, "PodsRun", f"declared, but not done: {', '.join(running[:_SHOWN])}{more}")
+    more = f" and {len(running) - _MAX_PODS_SHOWN} more" if len(running) > _MAX_PODS_SHOWN else ""
+    return Condition(
+        "Paused", Status.FALSE, "PodsRun", f"declared, but not done: {', '.join(running[:_MAX_PODS_SHOWN])}{more}"
+    )
