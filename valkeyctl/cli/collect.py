@@ -54,19 +54,25 @@ from valkeyctl.kube.secrets import mounted_password, read_credentials
 from valkeyctl.kube.status import Declared, InstanceStatus, parse_status
 from valkeyctl.kube.workloads import paused_condition, read_nodes, running_pods, with_orphans, zones_of
 
-_AT_ONCE = 4
+_MAX_PARALLEL = 4
 NOT_DECLARED = "not declared any more: the next `pulumi up` deletes it"
 
 
 @dataclass(frozen=True)
 class Overview:
-    """One instance. `todo`: what an `up` would do first, or why it could do nothing. `busy`: who works on it now.
-    `advice`: what a person can do about Pods that are amiss. `failure_of`: whose `failure` is;
-    `failure_by_agent`: whether that is an agent rather than `pulumi up`.
+    """The status of one instance, as `valkeyctl status` shows it.
 
-    `architecture`: cluster, failover or replica. `owner`: `<organization>/<project>/<stack>/<instance>`; "" where
-    nobody says so. `observed_at`: when the conditions were seen, where nobody could look now and they are those that
-    its status tells; else "".
+    Attributes:
+        advice: Suggested fixes for Pod problems.
+        todo: The first steps that `pulumi up` would take, or why it would be blocked.
+        failure: The error of the last reconcile, if it is still relevant.
+        failure_of: The process whose reconcile failed.
+        busy: The current holder of the reconcile Lease, or "".
+        problem: Why the instance could not be observed, or "".
+        architecture: `cluster`, `failover` or `replica`.
+        owner: `<organization>/<project>/<stack>/<instance>`, or "" if unknown.
+        observed_at: The time of the conditions if they come from the status ConfigMap, or "" if they are current.
+        failure_by_agent: The failed reconcile was an agent's, not that of `pulumi up`.
     """
 
     namespace: str
@@ -90,7 +96,7 @@ class Overview:
 
 @dataclass(frozen=True)
 class Found:
-    """An instance that was found: by its status ConfigMap, by its StatefulSets, or by both."""
+    """An instance that was discovered through its status ConfigMap, its StatefulSets, or both."""
 
     namespace: str
     instance: str
@@ -100,16 +106,16 @@ class Found:
     owner: str = ""
 
     def is_of(self, stack: str) -> bool:
-        """Whether it is the stack's: `prod`, `<project>/prod` or `<organization>/<project>/prod`."""
+        """Return whether the instance belongs to `stack`, given as `[[<organization>/]<project>/]<stack>`."""
         parts = self.owner.split("/")[:-1]
         wanted = stack.split("/")
         return parts[-len(wanted) :] == wanted
 
 
 def find_instances(api: Api, namespace: str | None, instance: str | None) -> list[Found]:
-    """The instances in a namespace; with None in all, or in the context's own where not all may be listed.
+    """Find the instances in a namespace, optionally by name. Raises KubeError if a request fails.
 
-    Errors: those of the API.
+    If `namespace` is None, search all namespaces, or the context's default namespace if RBAC forbids that.
     """
     try:
         return _find(api, namespace, instance)
@@ -124,19 +130,23 @@ def find_instances(api: Api, namespace: str | None, instance: str | None) -> lis
 
 
 def overview(api: Api, found: Found, transport: str) -> Overview:
-    """Looks at one instance. What cannot be seen is said in the result; only a broken kubeconfig raises."""
-    kinds = {CLUSTER: _cluster, REPLICA: _dataset, FAILOVER: _dataset}
-    seen = kinds[found.architecture](api, found, transport) if found.architecture in kinds else _as_told(api, found)
+    """Observe one instance. A failure to reach it is reported in `Overview.problem` instead of being raised."""
+    collectors = {CLUSTER: _cluster, REPLICA: _replication_group, FAILOVER: _replication_group}
+    result = (
+        collectors[found.architecture](api, found, transport)
+        if found.architecture in collectors
+        else _from_status_only(api, found)
+    )
     secret = (found.declared.credentials or {}).get("tls")
-    conditions = (*seen.conditions, *certificate_conditions(api, found.namespace, secret))
+    conditions = (*result.conditions, *certificate_conditions(api, found.namespace, secret))
     by_agent = found.status is not None and found.status.failure_details.by_agent
     return replace(
-        seen, conditions=conditions, architecture=found.architecture, owner=found.owner, failure_by_agent=by_agent
+        result, conditions=conditions, architecture=found.architecture, owner=found.owner, failure_by_agent=by_agent
     )
 
 
-def _as_told(api: Api, found: Found) -> Overview:
-    """An instance of a kind that this version can't ask: what its status says, and that nobody looked."""
+def _from_status_only(api: Api, found: Found) -> Overview:
+    """Build the overview of an instance with an unknown architecture from its status ConfigMap alone."""
     status = found.status
     return Overview(
         found.namespace,
@@ -145,7 +155,7 @@ def _as_told(api: Api, found: Found) -> Overview:
         status.conditions if status else (),
         failure=status.failure if status else "",
         failure_of=status.failure_of if status else "",
-        busy=_busy(api, found),
+        busy=_lease_holder(api, found),
         problem=f"this valkeyctl can't look at the architecture {found.architecture}; use the version that made it",
         server_version=status.server_version if status else "",
         observed_at=status.observed_at if status else "",
@@ -155,22 +165,22 @@ def _as_told(api: Api, found: Found) -> Overview:
 def _cluster(api: Api, found: Found, transport: str) -> Overview:
     declared, status = found.declared, found.status
     directory = Directory(api, found.namespace, found.instance, declared.port)
-    busy = _busy(api, found)
+    busy = _lease_holder(api, found)
     if declared.paused:
-        return _resting(found, directory, busy)
+        return _paused(found, directory, busy)
     facts: Sequence[PodFacts] = ()
     try:
-        told = _told_to_agents(api, found)
+        desired = _desired_spec(api, found)
         spec = Spec(
             found.instance,
             declared.shards,
             declared.replicas,
             _layout(declared),
-            explicit=told is not None and told.explicit,
+            explicit=desired is not None and desired.explicit,
             formed=bool(status and status.formed),
             persistent=declared.persistent,
             leaving=directory.beyond(declared.shards),
-            takeover_after_s=None if told is None else told.takeover_after_s,
+            takeover_after_s=None if desired is None else desired.takeover_after_s,
         )
         facts = with_orphans(api, found.namespace, found.instance, pod_facts(directory, spec.everybody))
         credentials = read_credentials(
@@ -183,54 +193,60 @@ def _cluster(api: Api, found: Found, transport: str) -> Overview:
     nodes = _nodes(api, facts)
     facts = on_lost_nodes(facts, nodes)
     members = _members(spec, view, facts, zones_of(nodes))
-    # As `up` goes about it: Pods that are to be replaced may come before slots that are to move.
+    # Plan as `pulumi up` does, which may replace outdated Pods before it migrates slots.
     outdated = any(fact.outdated for fact in facts if fact.member in spec.members)
     todo = lines_of(plan(upgraded_first(spec, view, outdated=outdated), view))
     return _answer(found, busy, report(spec, view), facts, outcomes=view.outcomes, members=members, todo=todo)
 
 
-def _dataset(api: Api, found: Found, transport: str) -> Overview:
+def _replication_group(api: Api, found: Found, transport: str) -> Overview:
     declared, status = found.declared, found.status
     directory = Directory(api, found.namespace, found.instance, declared.port)
-    busy = _busy(api, found)
+    busy = _lease_holder(api, found)
     if declared.paused:
-        return _resting(found, directory, busy)
+        return _paused(found, directory, busy)
     facts: Sequence[PodFacts] = ()
     try:
         facts = pod_facts(directory, [Member(0, ordinal) for ordinal in range(1 + declared.replicas)])
-        seen = look_with_a_kubeconfig(directory, declared, status, transport)
+        observation = look_with_a_kubeconfig(directory, declared, status, transport)
         facts = with_orphans(
-            api, found.namespace, found.instance, [*pod_facts(directory, seen.spec.members), *facts_of_sentinels(seen)]
+            api,
+            found.namespace,
+            found.instance,
+            [*pod_facts(directory, observation.spec.members), *facts_of_sentinels(observation)],
         )
     except ValkeyctlError as error:
         return _unreachable(found, busy, error, facts)
     nodes = _nodes(api, facts)
     facts = on_lost_nodes(facts, nodes)
-    members, sentinels = servers_of(seen, facts, zones_of(nodes)), sentinels_of(seen, facts, zones_of(nodes))
-    todo = (*lines_of(seen.plan), *lines_of(seen.plan_of_sentinels))
-    outcomes = {**seen.view.outcomes, **(seen.watchers.outcomes if seen.watchers else {})}
-    overview = _answer(found, busy, seen.report, facts, outcomes=outcomes, members=members, todo=todo)
+    members, sentinels = (
+        servers_of(observation, facts, zones_of(nodes)),
+        sentinels_of(observation, facts, zones_of(nodes)),
+    )
+    todo = (*lines_of(observation.plan), *lines_of(observation.plan_of_sentinels))
+    outcomes = {**observation.view.outcomes, **(observation.watchers.outcomes if observation.watchers else {})}
+    overview = _answer(found, busy, observation.report, facts, outcomes=outcomes, members=members, todo=todo)
     return replace(overview, sentinels=sentinels)
 
 
-def _told_to_agents(api: Api, found: Found) -> Spec | None:
-    """What the agents go by: it says more of what is declared than the status does. None where nobody says it."""
+def _desired_spec(api: Api, found: Found) -> Spec | None:
+    """Read the desired-state ConfigMap's spec, which has more detail than the status. None if missing or unreadable."""
     try:
-        told = read_declared(api, found.namespace, found.instance)
+        desired = read_declared(api, found.namespace, found.instance)
     except DeclaredUnreadable:
         return None
-    return None if told is None else told.spec
+    return None if desired is None else desired.spec
 
 
 def _unreachable(found: Found, busy: str, error: ValkeyctlError, facts: Sequence[PodFacts] = ()) -> Overview:
-    """Where servers can't be asked: their Pods, as far as the API server tells, and conditions as they were last."""
+    """Build the overview of an unreachable instance from its Pod facts and its last recorded conditions."""
     status = found.status
     return Overview(
         found.namespace,
         found.instance,
         "Unreachable",
         status.conditions if status else (),
-        [MemberOverview(one.pod, "not asked", node=one.node, problem="; ".join(remarks(one))) for one in facts],
+        [MemberOverview(fact.pod, "not asked", node=fact.node, problem="; ".join(remarks(fact))) for fact in facts],
         advice(facts),
         failure=status.failure if status else "",
         failure_of=status.failure_of if status else "",
@@ -250,12 +266,13 @@ def _answer(
     members: Sequence[MemberOverview],
     todo: Sequence[PlanLine],
 ) -> Overview:
-    """What is told of an instance whose servers were asked. `outcomes`: what that has shown of each. `todo`: what its
-    plan says; nothing where all is right.
+    """Build the overview of an instance whose servers were queried.
+
+    `outcomes` is the result for each member. `todo` is the plan, which is empty in the desired state.
     """
-    status, hints, roll = found.status, advice(facts), pending_roll(facts)
-    # Where only the Services lead astray, or a disk is full, nothing of it shows in the plans.
-    failure = _failure(status, facts) if status and (todo or roll or told.phase is not Phase.READY) else ""
+    status, hints, rollout = found.status, advice(facts), pending_roll(facts)
+    # Check the phase too, because wrong EndpointSlices or a full disk do not show in the plans.
+    failure = _failure(status, facts) if status and (todo or rollout or told.phase is not Phase.READY) else ""
     return Overview(
         found.namespace,
         found.instance,
@@ -263,8 +280,11 @@ def _answer(
         (*told.conditions, *memory_conditions(outcomes.values()), *pod_conditions(facts)),
         members,
         (*hints, *logs_to_read(facts, outcomes)),
-        # Where a person has to act, nothing comes of waiting.
-        (*(line for line in todo if not (hints and line.wait_reason is WaitReason.POD_MISSING)), *map(PlanLine, roll)),
+        # If the user has to fix a Pod, omit the steps that wait for a missing Pod.
+        (
+            *(line for line in todo if not (hints and line.wait_reason is WaitReason.POD_MISSING)),
+            *map(PlanLine, rollout),
+        ),
         failure,
         status.failure_of if status and failure else "",
         busy,
@@ -280,8 +300,8 @@ def _failure(status: InstanceStatus, facts: Sequence[PodFacts]) -> str:
     return details.summary if current and current == details.pod_problems else status.failure
 
 
-def _resting(found: Found, directory: Directory, busy: str) -> Overview:
-    """An instance that is declared to be paused: nobody is asked, and no Pod is missed."""
+def _paused(found: Found, directory: Directory, busy: str) -> Overview:
+    """Build the overview of a paused instance. No server is queried, and no Pod is expected."""
     status = found.status or InstanceStatus("")
     try:
         running, problem = running_pods(directory), ""
@@ -304,13 +324,13 @@ def _resting(found: Found, directory: Directory, busy: str) -> Overview:
 
 
 def overviews(api: Api, found: Sequence[Found], transport: str) -> list[Overview]:
-    """Several instances, a few at once."""
-    with ThreadPoolExecutor(max_workers=_AT_ONCE) as pool:
+    """Observe several instances in parallel, and return their overviews in the same order."""
+    with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
         return list(pool.map(overview, repeat(api), found, repeat(transport)))
 
 
 def wrong(conditions: Sequence[Condition]) -> list[Condition]:
-    """The conditions that say that something is not as it should be."""
+    """Return the conditions that are unhealthy or unknown."""
     bad_when_true = {"PodsOutdated"}
     return [
         condition
@@ -321,23 +341,23 @@ def wrong(conditions: Sequence[Condition]) -> list[Condition]:
 
 def _find(api: Api, namespace: str | None, instance: str | None) -> list[Found]:
     selector = f"{NAME_LABEL}=valkey,{INSTANCE_LABEL}" + (f"={instance}" if instance else "")
-    maps = api.items(path_of("v1", "configmaps", namespace), {"labelSelector": selector})
-    sets = api.items(path_of("apps/v1", "statefulsets", namespace), {"labelSelector": f"{selector},{SHARD_LABEL}"})
-    statuses = {_key(item): parse_status(item) for item in maps if _is_status(item)}
-    # A StatefulSet knows best what it is part of; an instance that has none yet says it in its status.
-    described = {_key(item): item["metadata"] for item in (*filter(_is_status, maps), *sets)}
+    config_maps = api.items(path_of("v1", "configmaps", namespace), {"labelSelector": selector})
+    statefulsets = api.items(
+        path_of("apps/v1", "statefulsets", namespace), {"labelSelector": f"{selector},{SHARD_LABEL}"}
+    )
+    statuses = {_key(item): parse_status(item) for item in config_maps if _is_status(item)}
+    # A StatefulSet's metadata takes precedence. The status ConfigMap covers an instance without StatefulSets.
+    metadata = {_key(item): item["metadata"] for item in (*filter(_is_status, config_maps), *statefulsets)}
     shards: dict[tuple[str, str], list[Object]] = {}
-    for item in sets:
+    for item in statefulsets:
         shards.setdefault(_key(item), []).append(item)
     return [
         Found(
             *key,
             statuses.get(key),
             _declared(statuses.get(key), shards.get(key, [])),
-            architecture=str(
-                described[key]["labels"].get(COMPONENT_LABEL) or _declared(statuses.get(key)).architecture
-            ),
-            owner=str((described[key].get("annotations") or {}).get(OWNER_ANNOTATION) or ""),
+            architecture=str(metadata[key]["labels"].get(COMPONENT_LABEL) or _declared(statuses.get(key)).architecture),
+            owner=str((metadata[key].get("annotations") or {}).get(OWNER_ANNOTATION) or ""),
         )
         for key in sorted({*statuses, *shards})
     ]
@@ -352,7 +372,7 @@ def _is_status(item: Object) -> bool:
 
 
 def _declared(status: InstanceStatus | None, workloads: Sequence[Object] = ()) -> Declared:
-    # Not by what the status says: agents may write that, and who has broken into one could have any Secret sent there.
+    # Prefer the mounted Secret. Agents can write the status, so a compromised one could have any Secret sent to it.
     mounted = mounted_password(workloads)
     if status is not None and status.declared is not None:
         return replace(status.declared, credentials=mounted) if mounted else status.declared
@@ -368,7 +388,7 @@ def _layout(declared: Declared) -> Layout:
     return planned_layout(declared.shards)
 
 
-def _busy(api: Api, found: Found) -> str:
+def _lease_holder(api: Api, found: Found) -> str:
     path = path_of("coordination.k8s.io/v1", "leases", found.namespace, found.instance)
     with suppress(KubeError):
         lease = api.find(path)
@@ -377,7 +397,7 @@ def _busy(api: Api, found: Found) -> str:
 
 
 def _nodes(api: Api, facts: Sequence[PodFacts]) -> Sequence[Object]:
-    """The nodes that have Pods of the instance; none for who may not read them."""
+    """Read the Kubernetes nodes that run the instance's Pods. Returns [] if they cannot be read."""
     with suppress(KubeError):
         return read_nodes(api, (fact.node for fact in facts if fact.node))
     return []
@@ -387,8 +407,8 @@ def _members(spec: Spec, view: View, facts: Sequence[PodFacts], zones: Mapping[s
     by_member = {fact.member: fact for fact in facts}
     offsets = {node.node_id: node.offset for node in view.nodes.values()}
     declared = [_member(member, view, by_member[member], zones, offsets) for member in spec.members]
-    others = [_member(member, view, by_member[member], zones, offsets) for member in spec.leaving]
-    leaving = [replace(one, problem="; ".join(filter(None, (NOT_DECLARED, one.problem)))) for one in others]
+    undeclared = [_member(member, view, by_member[member], zones, offsets) for member in spec.leaving]
+    leaving = [replace(row, problem="; ".join(filter(None, (NOT_DECLARED, row.problem)))) for row in undeclared]
     return (*declared, *leaving)
 
 
@@ -401,7 +421,7 @@ def _member(
         role = "absent" if fact.phase == "Absent" else "unreachable"
         return MemberOverview(fact.pod, role, node=fact.node, zone=zone, problem=why_silent(fact, outcome))
     replica = outcome.role is Role.REPLICA
-    ahead = offsets.get(outcome.primary_id) if replica else None
+    primary_offset = offsets.get(outcome.primary_id) if replica else None
     problems = remarks(fact)
     if replica and outcome.link is not None and not outcome.link.up:
         problems.append("copies everything" if outcome.link.syncing else "its link is down")
@@ -409,7 +429,7 @@ def _member(
         fact.pod,
         str(outcome.role),
         str(outcome.slots) if outcome.slots else "",
-        None if ahead is None else max(ahead - outcome.offset, 0),
+        None if primary_offset is None else max(primary_offset - outcome.offset, 0),
         outcome.keys,
         version=outcome.version,
         node=fact.node,

@@ -15,12 +15,12 @@ from valkeyctl.kube.client import Api
 from valkeyctl.kube.secrets import read_certificates
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What is told of one Pod of an instance, for `valkeyctl status`: frozen records.
+# The rows of the tables in `valkeyctl status`.
 
 
 @dataclass(frozen=True)
 class MemberOverview:
-    """One Pod and its server. `lag` is how many bytes of its primary's stream a replica lacks; None where unknown."""
+    """One Pod and its server. `lag` is a replica's replication lag in bytes, or None if unknown."""
 
     pod: str
     role: str
@@ -35,10 +35,11 @@ class MemberOverview:
 
 @dataclass(frozen=True)
 class SentinelOverview:
-    """One Sentinel. `watches`: the member that it takes for the primary, "" where it monitors the dataset not at all.
+    """One Sentinel. `node` and `zone` are "" if its Pod is unknown.
 
-    `others`: how many other Sentinels it knows, None where it doesn't answer. `node` and `zone` are "" also where its
-    Pod isn't known.
+    Attributes:
+        watches: The member (or address) that it considers the primary, or "" if it does not monitor the group.
+        others: The number of other Sentinels that it knows, or None if it does not respond.
     """
 
     pod: str
@@ -51,46 +52,49 @@ class SentinelOverview:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Whether servers refuse writes for want of memory, while all else is well: for `valkeyctl status`. Pure.
+# The warning about primaries that reject writes because they have reached `maxmemory`.
 
 
 def memory_conditions(seen: Iterable[object]) -> tuple[Condition, ...]:
-    """Only where a primary has none left. `seen`: what asking each member has shown.
+    """Return a false MemoryLeft condition if a primary rejects writes for lack of memory, and otherwise ().
 
-    It is no part of a report: the instance is as declared, and no `up` is to fail, or to find drift, because of keys.
+    `seen` is the result of querying each member. The condition is deliberately not part of the data plane's report: the
+    instance still matches its spec, and the amount of data must not make `pulumi up` fail or detect drift.
     """
     full = [
-        (one.member, one.memory)
-        for one in seen
-        if isinstance(one, NodeView | ServerView) and one.role is Role.PRIMARY
-        if one.memory is not None and one.memory.refuses_writes
+        (server.member, server.memory)
+        for server in seen
+        if isinstance(server, NodeView | ServerView) and server.role is Role.PRIMARY
+        if server.memory is not None and server.memory.refuses_writes
     ]
     if not full:
         return ()
-    used = few(f"{member} uses {amount(memory.counted, of=memory.limit)} of its `maxmemory`" for member, memory in full)
-    told = (
-        f"{used}, and `{full[0][1].policy}` has it answer OOM to writes once that is full: declare more memory "
+    usage = few(
+        f"{member} uses {amount(memory.counted, of=memory.limit)} of its `maxmemory`" for member, memory in full
+    )
+    message = (
+        f"{usage}, and `{full[0][1].policy}` has it answer OOM to writes once that is full: declare more memory "
         "(`resources.limits.memory`, or `config.maxmemory`), or delete keys"
     )
-    return (Condition("MemoryLeft", Status.FALSE, "MaxmemoryReached", told),)
+    return (Condition("MemoryLeft", Status.FALSE, "MaxmemoryReached", message),)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What `status` says of an instance's certificates. Servers keep those that they have loaded.
+# The warning about TLS certificates. It checks the Secret; servers keep the certificates that they have loaded.
 
 
 def certificate_conditions(api: Api, namespace: str, secret: str | None) -> tuple[Condition, ...]:
-    """CertificateValid, where the Secret's are unfit or run out soon; nothing where all is well, or there are none."""
+    """Return a false CertificateValid condition if the Secret's certificate is unusable or expires soon, else ()."""
     if not secret:
         return ()
     try:
-        found = judge(read_certificates(api, namespace, secret))
+        verdict = judge(read_certificates(api, namespace, secret))
     except ValkeyctlError:
-        return ()  # told where it keeps the servers from being asked
-    if found.problem:
-        told = f"the certificate in Secret '{secret}' can't be used: {found.problem}. Renew it"
-        return (Condition("CertificateValid", Status.FALSE, "Unfit", told),)
-    if found.until:
-        told = f"the certificate in Secret '{secret}' runs out on {found.until}. Renew it"
-        return (Condition("CertificateValid", Status.FALSE, "RunsOut", told),)
+        return ()  # Reported elsewhere if it prevents querying the servers.
+    if verdict.problem:
+        message = f"the certificate in Secret '{secret}' can't be used: {verdict.problem}. Renew it"
+        return (Condition("CertificateValid", Status.FALSE, "Unfit", message),)
+    if verdict.until:
+        message = f"the certificate in Secret '{secret}' runs out on {verdict.until}. Renew it"
+        return (Condition("CertificateValid", Status.FALSE, "RunsOut", message),)
     return ()

@@ -28,11 +28,12 @@ from valkeyctl.kube.status import Declared, InstanceStatus, recorded_primary
 def look_with_a_kubeconfig(
     directory: Directory, declared: Declared, status: InstanceStatus | None, transport: str
 ) -> ReplicationObservation:
-    """Asks everybody once, by what the status says is declared. Errors: those of the API; SecretMissing;
-    StatusNotBelieved.
+    """Observe a replication group once, using the summary of its desired state from the status ConfigMap.
+
+    Raises SecretMissing, StatusNotBelieved, or another KubeError if a request fails.
     """
     api, namespace, instance = directory.api, directory.namespace, directory.instance
-    known = read_credentials(api, namespace, declared.credentials, "status ConfigMap", instance=instance)
+    credentials = read_credentials(api, namespace, declared.credentials, "status ConfigMap", instance=instance)
     spec = ReplicationSpec(
         instance,
         declared.replicas,
@@ -45,9 +46,9 @@ def look_with_a_kubeconfig(
     return look_at(
         spec,
         directory,
-        dialer_for(transport, api, namespace, known),
+        dialer_for(transport, api, namespace, credentials),
         timeout_s=PATIENT_TIMEOUT_S,
-        side=None if watch is None else side_of(watch, members, api, transport, known),
+        side=None if watch is None else side_of(watch, members, api, transport, credentials),
         by_lease=declared.automatic_failover_s is not None,
         recorded=recorded_primary(status),
     )
@@ -56,11 +57,11 @@ def look_with_a_kubeconfig(
 def servers_of(
     seen: ReplicationObservation, facts: Sequence[PodFacts], zones: Mapping[str, str]
 ) -> tuple[MemberOverview, ...]:
-    """The members, by ordinal. Pure."""
-    k = ReplicationState(seen.spec, seen.view)
-    primary = decide_primary(k).primary
+    """Return the table rows of the members, ordered by ordinal."""
+    state = ReplicationState(seen.spec, seen.view)
+    primary = decide_primary(state).primary
     by_member = {fact.member: fact for fact in facts}
-    return tuple(_server(k, member, primary, by_member[member], zones) for member in seen.spec.members)
+    return tuple(_server(state, member, primary, by_member[member], zones) for member in seen.spec.members)
 
 
 def _server(
@@ -71,11 +72,11 @@ def _server(
         role = "absent" if fact.phase == "Absent" else "unreachable"
         return MemberOverview(fact.pod, role, node=fact.node, zone=zone, problem=why_silent(fact, outcome))
     replica = outcome.role is Role.REPLICA
-    follows = primary if replica and primary and k.upstream_of.get(member) == primary.member else None
+    upstream = primary if replica and primary and k.upstream_of.get(member) == primary.member else None
     return MemberOverview(
         fact.pod,
         str(outcome.role),
-        lag=None if follows is None else max(follows.history.offset - outcome.history.offset, 0),
+        lag=None if upstream is None else max(upstream.history.offset - outcome.history.offset, 0),
         keys=outcome.keys,
         version=outcome.version,
         node=fact.node,
@@ -97,27 +98,30 @@ def _problems(k: ReplicationState, node: ServerView, primary: ServerView | None,
 
 
 def facts_of_sentinels(seen: ReplicationObservation) -> list[PodFacts]:
-    """What Kubernetes says of the declared Sentinels' Pods; nothing where none are known. Errors: those of the API."""
+    """Read the Pod state of the desired Sentinels. Returns [] if they have no known StatefulSet. Raises KubeError."""
     if seen.side is None or not isinstance(seen.side.directory, SentinelDirectory):
         return []
     facts = sentinel_facts(seen.side.directory, seen.side.spec.declared)
-    # Pods of a set that is declared elsewhere are replaced from there: no `up` of this instance does it.
+    # This instance's `pulumi up` does not replace the Pods of a shared Sentinel set, so do not report them as outdated.
     return facts if seen.side.watch.own else [replace(fact, outdated=False) for fact in facts]
 
 
 def sentinels_of(
     seen: ReplicationObservation, facts: Sequence[PodFacts], zones: Mapping[str, str]
 ) -> tuple[SentinelOverview, ...]:
-    """The declared Sentinels, by ordinal; none where none watch the dataset. Pure."""
+    """Return the table rows of the desired Sentinels, ordered by ordinal, or () if the group has none."""
     if seen.side is None or seen.watchers is None:
         return ()
-    k = SentinelState(seen.side.spec, seen.watchers)
+    state = SentinelState(seen.side.spec, seen.watchers)
     by_member = {fact.member: fact for fact in facts}
-    return tuple(_sentinel(k, one, by_member.get(one) or _unknown_pod(k, one), zones) for one in k.spec.declared)
+    return tuple(
+        _sentinel(state, sentinel, by_member.get(sentinel) or _unknown_pod(state, sentinel), zones)
+        for sentinel in state.spec.declared
+    )
 
 
 def _unknown_pod(k: SentinelState, one: Sentinel) -> PodFacts:
-    """Of a Sentinel of which no more is known than where it listens: that stands for the name of its Pod."""
+    """Return placeholder facts for a Sentinel that is known only by address, which stands in for the Pod name."""
     outcome = k.view.outcomes.get(one)
     return PodFacts(
         one, str(one) if outcome is None or isinstance(outcome, Absent) else outcome.endpoint.pod, "Unknown"
@@ -150,7 +154,7 @@ def _sentinel(k: SentinelState, one: Sentinel, fact: PodFacts, zones: Mapping[st
 
 
 def lines_of(planned: Plan[StepT] | Steps) -> tuple[PlanLine, ...]:
-    """What `up` would do by a plan, for people, and last what would end it; nothing where all is right. Pure."""
+    """Describe a plan's steps for display, followed by what blocks it, if anything. Empty if the plan is Done."""
     if isinstance(planned, Blocked):
         return (PlanLine(f"come to a stop: {planned.reason}. {planned.remedy}".rstrip(". ") + ".", blocked=planned),)
     if isinstance(planned, Round | Steps):
