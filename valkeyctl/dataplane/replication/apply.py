@@ -21,7 +21,7 @@ from valkeyctl.dataplane.replication.observe import ask
 from valkeyctl.dataplane.replication.plan import Action, plan
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Carry out steps at the servers of one dataset.
+# Execution of steps on the servers.
 
 COMMANDS_NEEDED: tuple[str, ...] = (
     "client|kill",
@@ -32,12 +32,12 @@ COMMANDS_NEEDED: tuple[str, ...] = (
     "replconf",
     "replicaof",
 )
-"""Every command that observing and applying use: the rights that the operating user needs, and no more."""
+"""The commands that observation and execution use, and so the minimal ACL rules for the operating user."""
 
 HURRY_S, HURRY_EVERY_S = 0.5, 0.005
-"""For how long, and how often, a replica is asked to say how far it is while its primary waits for just that."""
+"""The duration and interval, in seconds, of the `REPLCONF GETACK` polling during a switchover."""
 
-# What a server says when a step had taken effect already: it isn't a failure then.
+# Error replies that mean that the step has already taken effect, and so are not failures.
 _TOOK_EFFECT: Mapping[type[Action], tuple[str, ...]] = {
     replication_plan.Switchover: ("FAILOVER is not valid when server is a replica", "FAILOVER already in progress"),
     replication_plan.AbortSwitchover: ("No failover in progress",),
@@ -45,7 +45,7 @@ _TOOK_EFFECT: Mapping[type[Action], tuple[str, ...]] = {
 
 
 def apply(step: Action, endpoints: Mapping[Member, Endpoint], dialer: Dialer, *, timeout_s: float = TIMEOUT_S) -> None:
-    """Carry out one step at its member. Repeating a step that took effect already is no error.
+    """Execute one step on its member. Repeating a step that has already taken effect is not an error.
 
     Raises `errors.Unreachable`, `errors.Refused` or `errors.ErrorReply`.
     """
@@ -58,9 +58,9 @@ def apply(step: Action, endpoints: Mapping[Member, Endpoint], dialer: Dialer, *,
 def apply_all(
     links: ConnectionPool, todo: Sequence[Action], endpoints: Mapping[Member, Endpoint]
 ) -> Mapping[Action, errors.ValkeyctlError]:
-    """Carry out steps at all their members at once, those of one member in order and in one round trip.
+    """Execute steps on all members in parallel. Each member's steps are sent in order, in one round trip.
 
-    Returns the steps that failed, each with its error; one that fails doesn't keep the others from being carried out.
+    Returns the error of each step that failed. A failure does not prevent the other steps.
     """
     by_member: dict[Member, list[Action]] = defaultdict(list)
     failed: dict[Action, errors.ValkeyctlError] = {}
@@ -71,17 +71,17 @@ def apply_all(
             failed[step] = errors.ConnectFailed(f"{step.member} has no Pod with an address", where=step.describe())
 
     def talk(session: Session) -> Mapping[Action, errors.ValkeyctlError]:
-        return _carry_out(session, by_member[session.endpoint.member])
+        return _execute(session, by_member[session.endpoint.member])
 
-    for member, told in links.each({member: endpoints[member] for member in by_member}, talk).items():
-        failed.update(dict.fromkeys(by_member[member], told) if isinstance(told, errors.ValkeyctlError) else told)
-    heirs = {step.heir for step in todo if isinstance(step, replication_plan.Switchover) and step not in failed}
-    # What goes wrong there is no failure of the step: it only takes longer then.
-    links.each({heir: endpoints[heir] for heir in heirs if heir in endpoints}, _hurry)
+    for member, result in links.each({member: endpoints[member] for member in by_member}, talk).items():
+        failed.update(dict.fromkeys(by_member[member], result) if isinstance(result, errors.ValkeyctlError) else result)
+    targets = {step.heir for step in todo if isinstance(step, replication_plan.Switchover) and step not in failed}
+    # Errors are ignored here, because they only make the switchover slower.
+    links.each({target: endpoints[target] for target in targets if target in endpoints}, _request_acks)
     return failed
 
 
-def _carry_out(session: Session, todo: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
+def _execute(session: Session, todo: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
     commands = [(step, command) for step in todo for command in _commands(step, session.endpoint)]
     replies = session.ask([command for _, command in commands])
     failed: dict[Action, errors.ValkeyctlError] = {}
@@ -94,7 +94,7 @@ def _carry_out(session: Session, todo: Sequence[Action]) -> Mapping[Action, erro
 def _commands(step: Action, at: Endpoint) -> list[Command]:
     match step:
         case replication_plan.Announce():
-            # Whoever it is linked to hears the name when it connects again, which costs no copy.
+            # The primary learns the name when the replica reconnects, which needs only a partial resynchronization.
             return [("CONFIG", "SET", "replica-announce-ip", at.host), ("CLIENT", "KILL", "TYPE", "primary")]
         case replication_plan.Promote():
             return [("REPLICAOF", "NO", "ONE")]
@@ -110,23 +110,23 @@ def _took_effect(step: Action, reply: errors.ValkeyctlError) -> bool:
     return any(text in reply.what for text in _TOOK_EFFECT.get(type(step), ()))
 
 
-def _hurry(session: Session) -> None:
-    """Have a replica say how far it is, until it is the primary.
+def _request_acks(session: Session) -> None:
+    """Make a switchover target acknowledge its offset repeatedly, until it is the primary or `HURRY_S` has passed.
 
-    By itself it does so once a second, and for as long its primary takes no writes: measured, a gap of up to 1 s
-    becomes one of 10 ms.
+    A replica acknowledges only once a second by itself, and the primary pauses writes until it does. In measurements,
+    this shortened the pause from up to 1 s to 10 ms.
     """
     deadline = time.monotonic() + HURRY_S
     while time.monotonic() < deadline:
         session.tell(SAY_HOW_FAR)
-        told = session.ask([ROLE])[0]
-        if not isinstance(told, bytes) or is_primary(told):
+        role = session.ask([ROLE])[0]
+        if not isinstance(role, bytes) or is_primary(role):
             return
         time.sleep(HURRY_EVERY_S)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Bring one dataset into the declared state: the common loop over what is seen, planned and done here.
+# The reconcile: the shared loop of `dataplane.reconcile` with this package's observer, planner and executor.
 
 Decide = Callable[[ReplicationSpec, ReplicationView], Plan[Action]]
 
@@ -144,19 +144,20 @@ def converge(
     settle_s: float = reconcile.SETTLE_S,
     decide: Decide = plan,
 ) -> ReplicationView:
-    """Bring the dataset into the declared state; returns the observation that shows it. See `loop.run`.
+    """Reconcile the replication group to `spec`, and return the observation that shows the desired state.
 
-    `directory` is asked before the observations, `missing_since` is as for a `MemberTracker`, `decide` is the planner.
+    `directory` supplies the endpoints for the observations, `missing_since` is passed to `MemberTracker`, and `decide`
+    is the planner. See `reconcile.run` for the other arguments and the errors.
     """
     with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=MAX_PARALLEL) as links:
-        lookout = MemberTracker[ServerView](directory, lambda at: ask(links, spec, at), missing_since=missing_since)
-        work = _Work(spec, links, lookout, decide)
+        tracker = MemberTracker[ServerView](directory, lambda at: ask(links, spec, at), missing_since=missing_since)
+        work = _Work(spec, links, tracker, decide)
         return reconcile.run(work, deadline_s=deadline_s, progress=progress, may_go_on=may_go_on, settle_s=settle_s)
 
 
 @dataclass
 class _Work:
-    """See `loop.Work`."""
+    """The implementation of `reconcile.Work` for a replication group."""
 
     spec: ReplicationSpec
     links: ConnectionPool

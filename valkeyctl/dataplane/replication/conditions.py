@@ -24,15 +24,16 @@ from valkeyctl.dataplane.sentinel.conditions import SentinelReport
 from valkeyctl.dataplane.view import Absent, Role
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What an observation of one dataset means: its phase and conditions, for outputs, Events and status.
+# The report on the servers, for stack outputs, Events and the status.
 
 
 @dataclass(frozen=True)
 class ReplicationReport:
-    """What an observation means.
+    """The phase and conditions of a replication group's servers.
 
-    `primary` names the primary's Pod, "" where none answers or where it can't be told which of several it is.
-    `server_version` is "" when nobody answered, and "8.1.8, 9.1.2" when they differ.
+    Attributes:
+        primary: The primary's Pod name, or "" if no primary responds or several cannot be told apart.
+        server_version: The distinct versions, such as "8.1.8, 9.1.2", or "" if no server responded.
     """
 
     phase: Phase
@@ -42,32 +43,32 @@ class ReplicationReport:
     members: tuple[MemberReport, ...]
 
     def condition(self, kind: str) -> Condition:
-        """The condition of a type. Raises KeyError for an unknown one."""
+        """Return the condition of the given type. Raises KeyError if there is none."""
         return {condition.type: condition for condition in self.conditions}[kind]
 
 
 def report(spec: ReplicationSpec, view: ReplicationView) -> ReplicationReport:
-    """What the observation means. Pure; the phase is Ready exactly when `plan` says Done.
+    """Derive the phase and conditions from an observation. Pure.
 
-    That is: every declared member answers, one of them is the primary, and each other one follows it under its name,
-    with its link up and in sync.
+    The phase is Ready exactly when `plan` returns Done: every desired member responds, one is the primary, and all
+    others replicate it by its DNS name and are in sync.
     """
-    k = ReplicationState(spec, view)
-    what = plan(spec, view)
-    primary = decide_primary(k).primary
+    state = ReplicationState(spec, view)
+    planned = plan(spec, view)
+    primary = decide_primary(state).primary
     return ReplicationReport(
-        phase=_phase(k, what, primary),
+        phase=_phase(state, planned, primary),
         conditions=(
-            _ready(what),
-            _members_present(k),
-            _one_primary(k, primary),
-            _replicas_in_sync(k, primary),
+            _ready(planned),
+            _members_present(state),
+            _one_primary(state, primary),
+            _replicas_in_sync(state, primary),
             *_writes_refused(primary),
-            *((disks_written(k.nodes.values()),) if spec.persistent else ()),
+            *((disks_written(state.nodes.values()),) if spec.persistent else ()),
         ),
         primary=primary.endpoint.pod if primary else "",
         server_version=", ".join(sorted({node.version for node in view.nodes.values()})),
-        members=tuple(_member(k, member, primary) for member in spec.members),
+        members=tuple(_member(state, member, primary) for member in spec.members),
     )
 
 
@@ -78,7 +79,7 @@ def _phase(k: ReplicationState, what: Plan[Action], primary: ServerView | None) 
         return Phase.READY
     if isinstance(what, Blocked):
         return Phase.FAILED if primary is None else Phase.DEGRADED
-    # Without a primary too: that is how every failover begins. What nobody mends has failed when that is known.
+    # Not Failed even without a primary, since every failover starts that way. See `DatasetReport.given_up`.
     return Phase.DEGRADED if k.spec.formed else Phase.INITIALIZING
 
 
@@ -100,23 +101,23 @@ def _members_present(k: ReplicationState) -> Condition:
     if not missing:
         return Condition("MembersPresent", Status.TRUE, "AllAnswer")
     absent = [str(member) for member, outcome in missing.items() if isinstance(outcome, Absent)]
-    silent = [outcome for outcome in missing.values() if not isinstance(outcome, Absent)]
+    unreachable = [outcome for outcome in missing.values() if not isinstance(outcome, Absent)]
     parts = [f"no running Pod: {', '.join(absent)}"] if absent else []
-    parts += [outcome.detail for outcome in silent]
-    whys = {"".join(word.capitalize() for word in outcome.why.split()) for outcome in silent}
-    reason = "PodAbsent" if absent else whys.pop() if len(whys) == 1 else "NoAnswer"
+    parts += [outcome.detail for outcome in unreachable]
+    reasons = {"".join(word.capitalize() for word in outcome.why.split()) for outcome in unreachable}
+    reason = "PodAbsent" if absent else reasons.pop() if len(reasons) == 1 else "NoAnswer"
     return Condition("MembersPresent", Status.FALSE, reason, few(parts))
 
 
 def _one_primary(k: ReplicationState, primary: ServerView | None) -> Condition:
     names = [str(node.member) for node in k.claimants]
     if len(names) > 1:
-        stays = f"; {primary.member} stays" if primary else ""
-        return Condition("OnePrimary", Status.FALSE, "SeveralPrimaries", f"{', '.join(names)} are primaries{stays}")
+        suffix = f"; {primary.member} stays" if primary else ""
+        return Condition("OnePrimary", Status.FALSE, "SeveralPrimaries", f"{', '.join(names)} are primaries{suffix}")
     if primary is None:
         status = Status.UNKNOWN if k.view.missing else Status.FALSE
-        told = f"{names[0]} is a primary without the data" if names else "no member that answers is the primary"
-        return Condition("OnePrimary", status, "NoPrimary", told)
+        message = f"{names[0]} is a primary without the data" if names else "no member that answers is the primary"
+        return Condition("OnePrimary", status, "NoPrimary", message)
     if primary.member not in k.spec.members:
         return Condition("OnePrimary", Status.FALSE, "PrimaryLeaves", f"{primary.member} isn't declared any more")
     return Condition("OnePrimary", Status.TRUE, "AsDecided")
@@ -132,19 +133,22 @@ def _replicas_in_sync(k: ReplicationState, primary: ServerView | None) -> Condit
         return Condition("ReplicasInSync", Status.FALSE, "NotInSync", few(behind))
     missing = [str(member) for member in k.view.missing if member in k.spec.members]
     if missing:
-        told = f"not known of {', '.join(missing)}"
-        return Condition("ReplicasInSync", Status.UNKNOWN, "MembersMissing", told)
+        message = f"not known of {', '.join(missing)}"
+        return Condition("ReplicasInSync", Status.UNKNOWN, "MembersMissing", message)
     return Condition("ReplicasInSync", Status.TRUE, "AllInSync")
 
 
 def _writes_refused(primary: ServerView | None) -> Iterator[Condition]:
-    """Only where it is so: what a server tells doesn't say whether one replica is enough where there is one."""
+    """Yield a false TakesWrites condition if the primary requires replicas for writes and has no good one.
+
+    The condition is never reported as true: `INFO` gives the number of good replicas, but not the required number.
+    """
     if primary is not None and primary.in_touch == 0:
-        told = (
+        message = (
             f"{primary.member} answers NOREPLICAS to each write, since no replica is in touch with it; "
             "`minReplicasToWrite: 0` has it take writes alone"
         )
-        yield Condition("TakesWrites", Status.FALSE, "NoReplicaInTouch", told)
+        yield Condition("TakesWrites", Status.FALSE, "NoReplicaInTouch", message)
 
 
 def _member(k: ReplicationState, member: Member, primary: ServerView | None) -> MemberReport:
@@ -165,14 +169,14 @@ def _member(k: ReplicationState, member: Member, primary: ServerView | None) -> 
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What is seen of one dataset as a whole, servers and Sentinels together: for outputs, Events and status alike.
+# The combined report on the servers, the Sentinels and the EndpointSlices.
 
 ENDPOINTS = "EndpointsRight"
 
 
 @dataclass(frozen=True)
 class DatasetReport:
-    """What an observation means. `primary` names its Pod, "" where none is known; `server_version` as the servers'."""
+    """The combined report on a replication group. `primary` and `server_version` are as in `ReplicationReport`."""
 
     phase: Phase
     conditions: tuple[Condition, ...]
@@ -181,12 +185,12 @@ class DatasetReport:
 
     @property
     def primaries(self) -> dict[str, str]:
-        """As in the status of every instance: by shard."""
+        """The primary's Pod name by shard, in the format of the status ConfigMap."""
         return {"s0": self.primary} if self.primary else {}
 
     @property
     def given_up(self) -> Phase:
-        """The phase when whoever worked on it has given up: without a primary it has failed."""
+        """The phase to record after a reconcile has given up: Degraded without a primary becomes Failed."""
         return Phase.FAILED if self.phase is Phase.DEGRADED and not self.primary else self.phase
 
 
@@ -197,22 +201,26 @@ def together(
     *,
     formed: bool,
 ) -> DatasetReport:
-    """One report. `sentinels` where some watch the dataset; `endpoints`: whether clients are led to the right members,
-    None where that wasn't looked at. Ready only when all are as declared. Pure.
+    """Combine the reports. The result is Ready only if all parts are. Pure.
+
+    Args:
+        sentinels: The Sentinels' report, or None if the group has no Sentinels.
+        endpoints: The condition of the EndpointSlices, or None if they were not checked.
+        formed: The group has been Ready before, so an unhealthy part means Degraded rather than Initializing.
     """
     others: tuple[Condition, ...] = (
         *(sentinels.conditions if sentinels else ()),
         *((endpoints,) if endpoints else ()),
     )
     ready, *rest = servers.conditions
-    # No plan can make room on a disk, so it says nothing of that.
-    disks = [one for one in rest if one.type == DISKS]
-    amiss = [one for one in (*disks, *others) if one.status is not Status.TRUE]
+    # No step can fix a full disk, so the servers' phase, which follows the plan, does not reflect it.
+    disks = [condition for condition in rest if condition.type == DISKS]
+    unhealthy = [condition for condition in (*disks, *others) if condition.status is not Status.TRUE]
     settling = sentinels is not None and not sentinels.ready
     phase = servers.phase
-    if phase is Phase.READY and (amiss or settling):
+    if phase is Phase.READY and (unhealthy or settling):
         phase = Phase.DEGRADED if formed else Phase.INITIALIZING
-        ready = _not_ready(amiss)
+        ready = _not_ready(unhealthy)
     return DatasetReport(phase, (ready, *rest, *others), servers.primary, servers.server_version)
 
 

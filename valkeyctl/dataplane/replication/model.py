@@ -13,36 +13,34 @@ from valkeyctl.dataplane.model import MAX_REPLICAS, Address, Endpoint, Member, m
 from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What is declared of one dataset.
+# The desired state.
 
 PATIENCE_S = 10.0
-"""How long members that don't answer are waited for, before the best of those that do is made the primary."""
+"""Seconds to wait for unresponsive members before the best responding member is promoted."""
 
 
 @dataclass(frozen=True)
 class ReplicationSpec:
-    """The declared state of one dataset: a primary and `replicas` replicas, the members of shard 0.
+    """The desired state of a replication group: one primary and `replicas` replicas, the members of shard 0.
 
-    `primary` is a person's wish which ordinal is to be the primary: the role is handed over to that member as soon as
-    it is in sync. A wish says nothing about whose data is newer, so it never decides that.
-
-    `last_primary` is the ordinal of the member that was last made the primary by a decision (the holder of the Lease,
-    what the Sentinels agree on, what the status says); None when that isn't known. It tells a primary from a stray, and
-    whose disk counts where servers have forgotten their place in the stream.
-
-    `formed` says that the dataset has been Ready before; `persistent` that the members have volumes, so that who comes
-    back may bring data; `empty` that there was no key when it was last seen, as far as that is known. `full_log` says
-    that `last_primary` has loaded a log with every write that it had acknowledged (`appendfsync always`).
-    `accept_data_loss` is a person's consent to go on with less data than there may be elsewhere.
-
-    `patience_s` is how long members that don't answer are waited for before the best of the others is promoted. Who
-    knows that the former primary can't take writes any more (its Lease ran out) may say 0.
-
-    `decided_elsewhere` says that somebody else decides who the primary is (Sentinel). Then nobody is promoted here and
-    no role handed over once the dataset is formed, and of two primaries only `last_primary` counts.
-
-    `leaving` are members that exist and aren't declared any more. None of them keeps the primary's role, and nobody
-    goes on following them.
+    Attributes:
+        primary: The ordinal of the preferred primary. A switchover to it happens once it is in sync. The preference
+            never decides whose data is newer.
+        last_primary: The ordinal of the last elected primary according to the Lease, the Sentinels or the status, or
+            None if unknown. It distinguishes the real primary from a stray one, and determines whose disk counts if
+            servers have lost their replication offsets.
+        formed: The group has been Ready before.
+        accept_data_loss: The user consents to continuing with less data than may exist elsewhere.
+        persistent: The members have volumes, so a returning member may have data.
+        empty: The group is known to have had no keys when it was last observed.
+        full_log: `last_primary` has loaded an AOF with every write that it acknowledged (`appendfsync always`).
+        patience_s: Seconds to wait for unresponsive members before promoting the best of the others. It may be 0 if the
+            former primary can no longer accept writes, such as after its Lease has expired.
+        decided_elsewhere: The primary is elected externally, by Sentinel or through the Lease. The planner then starts
+            no switchover, promotes no server once the group is formed, and of several primaries accepts only
+            `last_primary`.
+        leaving: Members that exist but are no longer desired. The primary role is moved away from them, and no replica
+            stays attached to them.
     """
 
     instance: str
@@ -69,24 +67,24 @@ class ReplicationSpec:
 
     @cached_property
     def members(self) -> tuple[Member, ...]:
-        """Every declared member, by ordinal."""
+        """The desired members, ordered by ordinal."""
         return tuple(Member(0, ordinal) for ordinal in range(self.replicas + 1))
 
     @cached_property
     def everybody(self) -> tuple[Member, ...]:
-        """The declared members, and those that are leaving."""
+        """The desired members, followed by those that are leaving."""
         return self.members + self.leaving
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What was seen of one dataset: one record per member, as that member told it itself.
+# The observed state: one record per member, as that member reported it.
 
 
 class SwitchoverState(StrEnum):
-    """How a planned handover stands at the primary that gives its role away.
+    """The progress of `FAILOVER` on the outgoing primary (`master_failover_state` in `INFO`).
 
-    WAITING: its writes are paused until the other has all of them. RUNNING: it has stepped back, and asks the other to
-    take over.
+    WAITING: writes are paused until the target has caught up. RUNNING: the server has demoted itself and is asking the
+    target to take over.
     """
 
     NONE = "none"
@@ -96,11 +94,13 @@ class SwitchoverState(StrEnum):
 
 @dataclass(frozen=True)
 class History:
-    """Where a server's data is in the streams of writes, which primaries number in bytes.
+    """A server's position in the replication stream.
 
-    `offset` is how far it has the stream `replication_id`, 0 where it has no place in any (it loaded a log, or never
-    replicated). Up to `second_end` that stream is the same as the stream `second_id` ("" where it doesn't remember
-    one): a replica that is promoted gives its stream a new name and goes on counting.
+    Attributes:
+        replication_id: The ID of the current stream.
+        offset: The offset in bytes, or 0 if the server has none because it loaded an AOF or never replicated.
+        second_id: The ID of the previous stream, or "". A promoted replica takes a new ID and keeps its offset.
+        second_end: The offset up to which the two streams are identical.
     """
 
     replication_id: str
@@ -111,9 +111,9 @@ class History:
 
 @dataclass(frozen=True)
 class ListedReplica:
-    """A replica in the words of the server that it is connected to: `offset` is what it has acknowledged.
+    """A replica as its primary lists it in `INFO replication`.
 
-    `lag_s` are the seconds since it last did, None before the first time.
+    `offset` is the acknowledged offset. `lag_s` is the seconds since the last acknowledgment, or None before the first.
     """
 
     at: Address
@@ -124,17 +124,23 @@ class ListedReplica:
 
 @dataclass(frozen=True)
 class ServerView:
-    """One server, told by itself.
+    """The state that one server reports about itself.
 
-    `upstream` is what a replica is told to replicate, whether it is reached or not, and `link` how that goes; both are
-    None for a primary. `run_id` is new at every start. `keys` counts the keys of all databases. `announces` is the name
-    under which it tells others to know it ("" for its address). `uptime_s` is how long it has run, and `cut_off_s`
-    since when a replica's link is down, None while it is up or when it never was. `established` tells of a primary that
-    somebody has followed since it started, even if nothing was written yet. `has_log` tells that it writes an
-    append-only file, and `cluster_mode` that it isn't one of ours. `in_touch` is how many replicas have answered
-    lately, None where it takes writes without any. `disk_trouble` is what went wrong when it last wrote to its disk (""
-    where nothing did). `memory` is None where nobody asked. `writes_log`: it writes a whole append-only file just
-    now.
+    Attributes:
+        run_id: An ID that changes at every start.
+        keys: The number of keys in all databases.
+        upstream: The address that a replica is configured to replicate, reachable or not. None for a primary.
+        link: The state of a replica's link. None for a primary.
+        handover: The progress of a switchover away from this server.
+        announces: Its `replica-announce-ip`, or "" if it announces its IP address.
+        cut_off_s: Seconds since a replica's link went down. None if the link is up or has never been up.
+        established: The server is a primary that has had a replica since it started, even if nothing was written.
+        has_log: AOF is enabled.
+        cluster_mode: Cluster mode is enabled, so the server cannot belong to a replication group.
+        disk_trouble: The error of the last write to disk, or "".
+        writes_log: The server is writing a complete AOF.
+        in_touch: The number of replicas that count toward `min-replicas-to-write`, or None if that is not set.
+        memory: The memory usage, or None if it was not queried.
     """
 
     endpoint: Endpoint
@@ -160,30 +166,31 @@ class ServerView:
 
     @property
     def member(self) -> Member:
-        """The place in the instance that this server has."""
+        """The member that runs this server."""
         return self.endpoint.member
 
     @property
     def placed(self) -> bool:
-        """Whether it knows its place in a stream, so that it can be compared."""
+        """Whether the server has a replication offset, which makes its data comparable."""
         return self.history.offset > 0
 
     @property
     def has_data(self) -> bool:
-        """Whether it holds keys, or is the outcome of a stream of writes, which may have deleted them all.
+        """Whether the server has keys or a replication history, whose writes may have deleted all keys.
 
-        A primary that is followed has none other than this, however little: nobody who is missing has more.
+        A primary that has had a replica counts even if it is empty: its state is authoritative, and no missing member
+        has more.
         """
         return self.keys > 0 or self.placed or self.established
 
     @property
     def linked(self) -> bool:
-        """Whether it is a replica whose link stands, and that isn't copying everything."""
+        """Whether the server is a replica whose link is up and that is not in a full resynchronization."""
         return self.link is not None and self.link.up and not self.link.syncing
 
     @property
     def was_linked(self) -> bool:
-        """Whether it has followed somebody since it started."""
+        """Whether the server is a replica whose link has been up since it started."""
         return self.link is not None and self.link.was_up
 
 
@@ -192,10 +199,10 @@ Outcome: TypeAlias = ServerView | Unreachable | Absent
 
 @dataclass(frozen=True)
 class ReplicationView:
-    """One observation: an outcome for every declared member, and for those that are leaving.
+    """One observation, with an outcome for every desired or leaving member.
 
-    `due` is what agents know besides: for the stream of who was the primary last, how far replicas that kept up with it
-    must have come.
+    `due` is additional information from the agents. It maps the last primary's replication ID to the offset that a
+    replica must have reached if it kept up.
     """
 
     instance: str
@@ -204,18 +211,18 @@ class ReplicationView:
 
     @cached_property
     def nodes(self) -> Mapping[Member, ServerView]:
-        """The members that answered."""
+        """The members that responded."""
         return {m: o for m, o in self.outcomes.items() if isinstance(o, ServerView)}
 
     @cached_property
     def missing(self) -> Mapping[Member, Unreachable | Absent]:
-        """The members that didn't."""
+        """The members that are absent or unreachable."""
         return {m: o for m, o in self.outcomes.items() if not isinstance(o, ServerView)}
 
     def member_at(self, at: Address | None) -> Member | None:
-        """The member that is known under a name or an address; None when it is none of this dataset's.
+        """Return the member with this DNS name or IP address, or None if it is not in this group.
 
-        A member that has no Pod now is known by the name that its Pod will have.
+        A member without a Pod is recognized by the DNS name that its Pod will have.
         """
         if at is None:
             return None
@@ -232,51 +239,53 @@ class ReplicationView:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Whose data contains whose: servers compared by their places in streams of writes.
+# Comparison of servers' data by replication ID and offset.
 #
-# A promoted replica gives its stream a new id and remembers the old one and where it left it. So ids are chained, and
-# whoever continues a stream contains all that others have of it up to there. Source: the server's own rule for when a
-# replica may go on without a full copy (https://valkey.io/topics/replication/, "Replication ID explained").
+# A promoted replica takes a new replication ID, and remembers the old ID and the offset at which it left that stream.
+# IDs therefore form chains, and a server contains each ancestor stream up to the branch point. Source: Valkey's rule
+# for partial resynchronization (https://valkey.io/topics/replication/, "Replication ID explained").
 
 
 class Lineage:
-    """What all servers together remember of which stream continues which."""
+    """The ancestry of replication IDs, combined from the histories of all servers."""
 
     def __init__(self, histories: Iterable[History]) -> None:
         parents: dict[str, tuple[str, int]] = {}
         for history in histories:
             if history.second_id:
-                # Each teller is right as far as it knows: the one who left the old stream last knows most.
-                known = parents.get(history.replication_id, ("", -1))
-                told = (history.second_id, history.second_end)
-                parents[history.replication_id] = max(known, told, key=lambda parent: parent[1])
+                # Servers can report different branch points. The one that left the old stream last knows most.
+                previous = parents.get(history.replication_id, ("", -1))
+                reported = (history.second_id, history.second_end)
+                parents[history.replication_id] = max(previous, reported, key=lambda parent: parent[1])
         self._parents: Mapping[str, tuple[str, int]] = parents
 
     def contains(self, one: History, other: History) -> bool:
-        """Whether `one` has all that `other` has. Two can contain each other: then they have the same."""
-        mine = self._reach(one)
-        return any(offset == other.offset <= mine.get(name, -1) for name, offset in self._reach(other).items())
+        """Return whether `one` has all of `other`'s data. Histories that contain each other have equal data."""
+        own_offsets = self._offsets_by_id(one)
+        return any(
+            offset == other.offset <= own_offsets.get(name, -1) for name, offset in self._offsets_by_id(other).items()
+        )
 
     def exceeds(self, one: History, other: History) -> bool:
-        """Whether `one` has all that `other` has, and more."""
+        """Return whether `one` has all of `other`'s data and more."""
         return self.contains(one, other) and not self.contains(other, one)
 
     def continues(self, one: History, other: History) -> bool:
-        """Whether the stream of `one` was begun by someone promoted from the stream of `other`."""
-        return one.replication_id != other.replication_id and other.replication_id in self._reach(one)
+        """Return whether the stream of `one` descends, through promotions, from the stream of `other`."""
+        return one.replication_id != other.replication_id and other.replication_id in self._offsets_by_id(one)
 
     def own_bytes(self, one: History, other: History) -> int | None:
-        """How much `one` has that `other` hasn't; None when the two have nothing in common."""
-        mine, theirs = self._reach(one), self._reach(other)
-        common = [min(offset, theirs[name]) for name, offset in mine.items() if name in theirs]
+        """Return the bytes of the stream that `one` has and `other` lacks, or None without a common history."""
+        own_offsets, other_offsets = self._offsets_by_id(one), self._offsets_by_id(other)
+        common = [min(offset, other_offsets[name]) for name, offset in own_offsets.items() if name in other_offsets]
         return max(0, one.offset - max(common)) if common else None
 
-    def _reach(self, history: History) -> Mapping[str, int]:
-        """How far a server has each of the streams that led to where it is."""
-        reach: dict[str, int] = {}
+    def _offsets_by_id(self, history: History) -> Mapping[str, int]:
+        """Return the offset up to which a history contains its own stream and each ancestor, by replication ID."""
+        offsets: dict[str, int] = {}
         name, offset = history.replication_id, history.offset
-        while name and name not in reach:
-            reach[name] = offset
+        while name and name not in offsets:
+            offsets[name] = offset
             name, end = self._parents.get(name, ("", 0))
             offset = min(offset, end)
-        return reach
+        return offsets

@@ -21,10 +21,10 @@ def observe(
     *,
     timeout_s: float = TIMEOUT_S,
 ) -> ReplicationView:
-    """What every declared member, and every one that is leaving, says of itself now. Only reads.
+    """Query every desired or leaving member in parallel. Read-only, and does not raise for a member's failure.
 
-    A member without an endpoint is Absent, one that doesn't answer within `timeout_s`, or answers with an error, is
-    Unreachable with the reason; neither raises. Where one can't be reached in time all are asked once more.
+    A member without an endpoint is Absent. One that returns an error or does not respond within `timeout_s` seconds is
+    Unreachable, with the reason. If a member times out or cannot be connected to, all members are queried once more.
     """
 
     def once() -> ReplicationView:
@@ -35,10 +35,10 @@ def observe(
 
 
 def ask(links: ConnectionPool, spec: ReplicationSpec, endpoints: Mapping[Member, Endpoint]) -> Mapping[Member, Outcome]:
-    """As `observe`, over connections that stay open: an outcome for every member."""
+    """Query every desired or leaving member once over existing connections, and return each one's outcome."""
     wanted = {member: endpoints[member] for member in spec.everybody if member in endpoints}
-    told = links.each(wanted, _ask)
-    return {member: outcome_of(member, wanted, told) for member in spec.everybody}
+    results = links.each(wanted, _ask)
+    return {member: outcome_of(member, wanted, results) for member in spec.everybody}
 
 
 def _ask(session: Session) -> ServerView:

@@ -15,29 +15,29 @@ from valkeyctl.dataplane.steps import AtMember
 from valkeyctl.dataplane.view import Absent, Role, Unreachable
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The steps of a plan for one dataset: frozen records that say what to do at which member, and describe themselves.
+# The steps: immutable records of one action on one member.
 
 HANDOVER_TIMEOUT_MS = 5000
-"""After so long a primary gives up a handover that its replica doesn't catch up for, and takes writes again."""
+"""The `TIMEOUT` of `FAILOVER`. If the target has not caught up by then, the primary aborts and resumes writes."""
 
 
 @dataclass(frozen=True)
 class Announce(AtMember):
-    """Have a server tell others its name in the place of its address, which changes with its Pod."""
+    """A step that sets `replica-announce-ip` to the server's DNS name, because its IP address changes with its Pod."""
 
     settles_in_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description for the user."""
         return f"{self.member}: announce its name"
 
 
 @dataclass(frozen=True)
 class Promote(AtMember):
-    """Make a replica the primary, where there is none.
+    """A step that promotes a replica with `REPLICAOF NO ONE` when there is no primary.
 
-    Only after a second look: members are asked at the same time and answer one after the other, so that a role that
-    changes hands meanwhile may seem to be with nobody. `lost` says that no member has any data left.
+    A second observation must confirm it. Members respond at slightly different times, so a single observation during a
+    switchover can show no primary. `lost` means that no member has any data left.
     """
 
     lost: bool = False
@@ -45,15 +45,15 @@ class Promote(AtMember):
     sure_in_s: ClassVar[float] = 0.2
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description for the user."""
         return f"{self.member}: become the primary{', empty: no member has any data left' if self.lost else ''}"
 
 
 @dataclass(frozen=True)
 class Replicate(AtMember):
-    """Make a replica, or a server that holds nothing, a replica of another.
+    """A step that points a replica or an empty server at `primary` with `REPLICAOF`.
 
-    `to` names that one's server for good: it is a DNS name wherever there are any.
+    `to` is the primary's stable address, which is its DNS name if it has one.
     """
 
     primary: Member
@@ -61,16 +61,16 @@ class Replicate(AtMember):
     settles_in_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description for the user."""
         return f"{self.member}: replicate {self.primary}"
 
 
 @dataclass(frozen=True)
 class Demote(AtMember):
-    """Make a primary that isn't the one that stays a replica of that one. What it took by itself is dropped.
+    """A step that makes a second primary a replica of `primary`, which discards the writes that only it has.
 
-    Not at once, so that it is told before, and isn't done for what another look doesn't confirm. `own_bytes` is how
-    much it took since the two parted, for people: it may grow from look to look, and the step is the same.
+    The step is delayed, so that it is reported beforehand and confirmed by another observation. `own_bytes` is the size
+    of those writes. It is excluded from equality because it can grow between observations.
     """
 
     primary: Member
@@ -85,19 +85,19 @@ class Demote(AtMember):
         return bool(self.own_bytes)
 
     def describe(self) -> str:
-        """One line for a person."""
-        told = f"{self.member}: stop being a second primary, and replicate {self.primary}"
+        """Return a one-line description for the user."""
+        text = f"{self.member}: stop being a second primary, and replicate {self.primary}"
         if not self.own_bytes:
-            return told
-        return f"{told}; THE {self.own_bytes:,} BYTES OF WRITES THAT IT TOOK BY ITSELF since they parted ARE DROPPED"
+            return text
+        return f"{text}; THE {self.own_bytes:,} BYTES OF WRITES THAT IT TOOK BY ITSELF since they parted ARE DROPPED"
 
 
 @dataclass(frozen=True)
 class Switchover(AtMember):
-    """Have the primary, `member`, hand its role over to a replica in sync.
+    """A step that transfers the primary role from `member` to the in-sync replica `heir` with `FAILOVER TO`.
 
-    It takes no writes until the replica has all of them, so that nothing acknowledged is lost. `to` is the replica as
-    the primary lists it.
+    The primary pauses writes until the replica has caught up, so no acknowledged write is lost. `to` is the replica's
+    address as the primary lists it.
     """
 
     heir: Member
@@ -105,22 +105,23 @@ class Switchover(AtMember):
     settles_in_s: ClassVar[float] = 1.0 + HANDOVER_TIMEOUT_MS / 1000
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description for the user."""
         return f"{self.member}: hand the primary's role over to {self.heir}"
 
 
 @dataclass(frozen=True)
 class AbortSwitchover(AtMember):
-    """Have a primary give up a handover that doesn't end, so that it takes writes again.
+    """A step that ends a stuck switchover with `FAILOVER ABORT`, so that the primary accepts writes again.
 
-    One with a timeout ends before this is sure; without it, or when the replica vanished at the last moment, none does.
+    A switchover with a timeout normally ends before `sure_in_s` has passed. It gets stuck if it has no timeout, or if
+    the target disappears at the last moment.
     """
 
     settles_in_s: ClassVar[float] = 1.0
     sure_in_s: ClassVar[float] = 3.0 + HANDOVER_TIMEOUT_MS / 1000
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description for the user."""
         return f"{self.member}: give up a handover that doesn't end"
 
 
@@ -128,12 +129,15 @@ Action: TypeAlias = Announce | Promote | Replicate | Demote | Switchover | Abort
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Touch nothing that belongs to somebody else.
+# Protection of foreign servers.
 
 
 def refuse_foreign(k: ReplicationState, found: Gathered[Action]) -> None:
-    """Refuse to go on where a server isn't one of this dataset's: any step could then reach what isn't ours."""
-    seen: dict[str, Member] = {}
+    """Block the plan if a server runs in cluster mode or two members are the same server.
+
+    Any step could then affect a server that does not belong to this group.
+    """
+    by_run_id: dict[str, Member] = {}
     for member, node in k.nodes.items():
         if node.cluster_mode:
             found.refuse(
@@ -141,69 +145,69 @@ def refuse_foreign(k: ReplicationState, found: Gathered[Action]) -> None:
                 "Name another instance, or replace that Pod.",
                 member,
             )
-        twin = seen.setdefault(node.run_id, member)
-        if twin != member:
+        first = by_run_id.setdefault(node.run_id, member)
+        if first != member:
             found.refuse(
-                f"{twin} and {member} are one and the same server: they have the same run id",
+                f"{first} and {member} are one and the same server: they have the same run id",
                 f"See which Pod has the address {node.endpoint.address}.",
-                twin,
+                first,
                 member,
             )
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Make every member that isn't the primary a replica of it, under its name, without losing what it may hold alone.
+# Promotion, and attachment of the other members as replicas without losing data that only they hold.
 
 
 def announce_names(k: ReplicationState, found: Gathered[Action]) -> None:
-    """Have every server tell others its name: an address that others keep is wrong as soon as its Pod is replaced."""
+    """Plan for every desired member to announce its DNS name, because an IP address changes with the Pod."""
     for node in k.nodes.values():
         if node.announces != node.endpoint.host and node.member in k.spec.members:
             found.do(Announce(node.member))
 
 
 def make_a_primary(k: ReplicationState, choice: Choice, found: Gathered[Action]) -> None:
-    """Where there is no primary, promote the one that was chosen; but first those step back that are outdone.
+    """Plan the promotion of the chosen candidate, after the primaries in `choice.outdone` have been demoted.
 
-    In that order there are never two that take writes, and the next round finds the same heir: it has all that they
-    have.
+    This order ensures that two servers never accept writes at once. The next pass chooses the same candidate, because
+    it has all the data of the demoted servers.
     """
-    for member, what in choice.waits:
-        found.wait(member, what)
+    for member, description in choice.waits:
+        found.wait(member, description)
     if choice.problem is not None:
         found.problems.append(choice.problem)
-    heir = choice.heir
-    if heir is None or choice.problem is not None:
+    candidate = choice.heir
+    if candidate is None or choice.problem is not None:
         return
     if k.spec.decided_elsewhere and k.spec.formed:
-        found.wait(heir.member, "it is decided who the primary is", WaitReason.PRIMARY_UNDECIDED)
+        found.wait(candidate.member, "it is decided who the primary is", WaitReason.PRIMARY_UNDECIDED)
         return
-    others = [node for node in choice.outdone if node is not heir]
+    others = [node for node in choice.outdone if node is not candidate]
     for node in others:
-        found.do(_step_back(k, node, heir))
+        found.do(_demotion(k, node, candidate))
     if not choice.waits and not others:
-        found.do(Promote(heir.member, lost=k.spec.formed and not heir.has_data))
+        found.do(Promote(candidate.member, lost=k.spec.formed and not candidate.has_data))
 
 
 def attach_replicas(k: ReplicationState, primary: ServerView, found: Gathered[Action]) -> None:
-    """Attach every other member to the primary, and wait until the declared ones are in sync."""
-    kept = [node for node in k.nodes.values() if _would_lose_keys(k, node, primary)]
-    for node in kept:
+    """Plan to attach the other members to the primary, and wait until the desired ones are in sync."""
+    at_risk = [node for node in k.nodes.values() if _would_lose_keys(k, node, primary)]
+    for node in at_risk:
         found.refuse(
             f"{node.member} holds {node.keys} keys, and {primary.member}, the primary, is empty and never had them",
             f"Hand the role over to {node.member} by hand if its keys are wanted; if not, empty it "
             f"(REPLICAOF NO ONE and FLUSHALL on {node.endpoint.pod}).",
             node.member,
         )
-    # Whoever they try to follow passes on what it gets.
-    untouched = {node.member for node in kept} | {above for node in kept for above in k.above(node.member)}
+    # Also leave their upstreams alone, which would pass the empty dataset on to them.
+    untouched = {node.member for node in at_risk} | {upstream for node in at_risk for upstream in k.above(node.member)}
     for node in k.nodes.values():
         if node is primary or node.member in untouched:
             continue
         if node.role is Role.PRIMARY:
-            _take_in(k, node, primary, found)
+            _attach_second_primary(k, node, primary, found)
         elif not k.follows_by_name(node, primary):
-            # A leaving member that follows somebody who takes no writes harms nobody.
+            # A leaving replica is harmless wherever it points, so it is not reattached.
             if node.member in k.spec.members:
                 found.do(Replicate(node.member, primary.member, name_of(primary)))
         elif node.member in k.spec.members and not k.in_sync(node, primary):
@@ -211,9 +215,9 @@ def attach_replicas(k: ReplicationState, primary: ServerView, found: Gathered[Ac
 
 
 def _would_lose_keys(k: ReplicationState, node: ServerView, primary: ServerView) -> bool:
-    """Whether a replica that follows somebody else holds keys that its copy of an empty primary would delete.
+    """Return whether attaching another server's replica to an empty primary would delete the replica's keys.
 
-    Not where the primary has had them, and they were deleted there.
+    The result is false if the two share a history, because the keys were then deleted on the primary.
     """
     if node.role is Role.PRIMARY or not node.keys or primary.keys or k.spec.accept_data_loss:
         return False
@@ -221,14 +225,15 @@ def _would_lose_keys(k: ReplicationState, node: ServerView, primary: ServerView)
     return not related and k.upstream_of[node.member] != primary.member
 
 
-def _take_in(k: ReplicationState, node: ServerView, primary: ServerView, found: Gathered[Action]) -> None:
-    """A second primary becomes a replica.
+def _attach_second_primary(k: ReplicationState, node: ServerView, primary: ServerView, found: Gathered[Action]) -> None:
+    """Plan to make a second primary a replica.
 
-    What it took by itself since the two parted is dropped: most often it is the former primary, come back with what it
-    had not sent to anybody, or a replica on which keys expired, and as long as it isn't attached there are two
-    servers that take writes, so that waiting for a person would lose more. But data that has nothing in common with
-    the primary's isn't such a rest: only a person can say that it isn't wanted. Unless somebody else decides who the
-    primary is: that one demotes the other in any case, a few seconds later.
+    Its writes since the two diverged are discarded. It is usually the former primary with writes that it never
+    replicated, or a promoted replica on which keys expired. Two servers accept writes until it is attached, so waiting
+    for the user would lose more.
+
+    Data without any common history is different: only the user can decide to discard it. If the primary is elected
+    externally, the plan just waits, because that mechanism demotes the server within seconds anyway.
     """
     own_bytes = k.lineage.own_bytes(node.history, primary.history) if node.placed else None
     if node.keys and own_bytes is None and k.spec.decided_elsewhere and k.spec.formed:
@@ -241,10 +246,10 @@ def _take_in(k: ReplicationState, node: ServerView, primary: ServerView, found: 
             node.member,
         )
     else:
-        found.do(_step_back(k, node, primary))
+        found.do(_demotion(k, node, primary))
 
 
-def _step_back(k: ReplicationState, node: ServerView, primary: ServerView) -> Action:
+def _demotion(k: ReplicationState, node: ServerView, primary: ServerView) -> Action:
     if not node.has_data:
         return Replicate(node.member, primary.member, name_of(primary))
     own_bytes = k.lineage.own_bytes(node.history, primary.history) if node.placed else None
@@ -252,46 +257,49 @@ def _step_back(k: ReplicationState, node: ServerView, primary: ServerView) -> Ac
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Move the primary's role, as planned: a handover between two that answer, never a takeover.
+# Switchover: a planned transfer of the primary role between two responding servers, never a forced failover.
 #
-# The server does it without losing an acknowledged write: the primary pauses writes until the replica has all of them.
+# No acknowledged write is lost, because the primary pauses writes until the replica has caught up.
 
 
 def await_handover(k: ReplicationState, found: Gathered[Action]) -> bool:
-    """Whether a handover is under way: then there is nothing to do but to wait, or to give it up if it doesn't end.
+    """Plan to wait for a running switchover or to abort a stuck one, and return whether one is running.
 
-    While it waits for its replica, a primary pauses writes, and one that was told no timeout does so for ever. Once it
-    has stepped back, it can only take the role again where the other hasn't taken it: that one says so, or is gone.
+    A primary pauses writes while it waits for the target, and does so forever if `FAILOVER` had no timeout. Once it has
+    demoted itself, aborting is safe only if the target has not taken over: the target still reports the replica role,
+    or is gone.
     """
     for node in k.nodes.values():
         if node.handover is SwitchoverState.NONE:
             continue
         found.wait(node.member, "its handover ends")
-        if not k.spec.decided_elsewhere and (node.handover is SwitchoverState.WAITING or _is_refused(k, node)):
+        if not k.spec.decided_elsewhere and (
+            node.handover is SwitchoverState.WAITING or _target_did_not_take_over(k, node)
+        ):
             found.do(AbortSwitchover(node.member))
     return any(node.handover is not SwitchoverState.NONE for node in k.nodes.values())
 
 
-def _is_refused(k: ReplicationState, node: ServerView) -> bool:
-    heir = k.upstream_of.get(node.member)
-    if heir is None:
+def _target_did_not_take_over(k: ReplicationState, node: ServerView) -> bool:
+    target = k.upstream_of.get(node.member)
+    if target is None:
         return False
-    outcome = k.view.outcomes[heir]
+    outcome = k.view.outcomes[target]
     if isinstance(outcome, Unreachable):
-        return outcome.for_s >= k.spec.patience_s and heir not in k.seen_alive
+        return outcome.for_s >= k.spec.patience_s and target not in k.seen_alive
     return isinstance(outcome, Absent) or outcome.role is Role.REPLICA
 
 
 def hand_over(k: ReplicationState, primary: ServerView, found: Gathered[Action]) -> None:
-    """Hand the primary's role to the member that is wished for, or away from one that is leaving.
+    """Plan a switchover to the preferred primary, or away from a leaving member.
 
-    Last of all: only to a replica in sync, and while nothing else is to be done.
+    It comes last: the target must be in sync, and the plan must have no other action.
     """
-    heir = _wanted(k, primary)
-    if heir is None:
+    target = _switchover_target(k, primary)
+    if target is None:
         return
-    node = k.nodes.get(heir)
-    listed = _as_listed(k, primary, heir)
+    node = k.nodes.get(target)
+    listed = _listed_address(k, primary, target)
     if (
         found.actions
         or node is None
@@ -299,61 +307,63 @@ def hand_over(k: ReplicationState, primary: ServerView, found: Gathered[Action])
         or not k.can_take_over(node, primary)
         or k.spec.decided_elsewhere
     ):
-        found.symptom(heir, f"it can take the primary's role over from {primary.member}")
+        found.symptom(target, f"it can take the primary's role over from {primary.member}")
     else:
-        found.do(Switchover(primary.member, heir, listed))
+        found.do(Switchover(primary.member, target, listed))
 
 
-def _wanted(k: ReplicationState, primary: ServerView) -> Member | None:
-    """Who is to have the role in the place of the one that has it; None where that is right."""
+def _switchover_target(k: ReplicationState, primary: ServerView) -> Member | None:
+    """Return the member that should become the primary, or None if the current one should remain."""
     spec = k.spec
     if spec.primary is not None:
-        wanted = Member(0, spec.primary)
-        return None if wanted == primary.member else wanted
+        preferred = Member(0, spec.primary)
+        return None if preferred == primary.member else preferred
     if primary.member in spec.members:
         return None
     ready = [member for member in spec.members if member in k.nodes and k.can_take_over(k.nodes[member], primary)]
     return ready[0] if ready else spec.members[0]
 
 
-def _as_listed(k: ReplicationState, primary: ServerView, heir: Member) -> Address | None:
-    """What a primary calls one of its replicas: a handover is told in these words."""
-    return next((each.at for each in primary.replicas if each.online and k.view.member_at(each.at) == heir), None)
+def _listed_address(k: ReplicationState, primary: ServerView, heir: Member) -> Address | None:
+    """Return the address under which the primary lists an online replica. `FAILOVER TO` requires that address."""
+    return next(
+        (replica.at for replica in primary.replicas if replica.online and k.view.member_at(replica.at) == heir), None
+    )
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What to do next for one dataset: a pure function of what is declared and what was seen.
+# The planner.
 
 
 def plan(spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
-    """What to do next to get from what was seen to what is declared. Pure and deterministic; Done at the goal.
+    """Return the next steps from the observed state toward the desired state, or Done. Pure and deterministic.
 
-    Steps are those that can be taken from this view; after them the caller observes and plans again. A round promotes
-    at most one server, and only where no server that answers is the primary and none that doesn't may be; whoever is to
-    follow it is told so in a later round, when it is seen to be the primary. Blocked only when nothing else is left to
-    do or to wait for.
+    The plan contains only the steps that this observation justifies. The caller applies them, observes and plans again.
+    A pass promotes at most one server, and only if no responding server is the primary and no unresponsive one may be.
+    Replicas are attached in a later pass, once the new primary is observed. The result is Blocked only if there is
+    nothing else to do or wait for.
     """
-    k = ReplicationState(spec, view)
-    found = Gathered[Action]()
-    refuse_foreign(k, found)
-    if found.problems:
-        return found.plan()
-    if await_handover(k, found):
-        _await_members(k, (), found)
-        return found.plan()
-    choice = decide_primary(k)
-    _await_members(k, {member for member, _ in choice.waits}, found)
-    announce_names(k, found)
+    state = ReplicationState(spec, view)
+    gathered = Gathered[Action]()
+    refuse_foreign(state, gathered)
+    if gathered.problems:
+        return gathered.plan()
+    if await_handover(state, gathered):
+        _await_members(state, (), gathered)
+        return gathered.plan()
+    choice = decide_primary(state)
+    _await_members(state, {member for member, _ in choice.waits}, gathered)
+    announce_names(state, gathered)
     if choice.primary is None:
-        make_a_primary(k, choice, found)
+        make_a_primary(state, choice, gathered)
     else:
-        attach_replicas(k, choice.primary, found)
-        hand_over(k, choice.primary, found)
-    return found.plan()
+        attach_replicas(state, choice.primary, gathered)
+        hand_over(state, choice.primary, gathered)
+    return gathered.plan()
 
 
 def _await_members(k: ReplicationState, but: Collection[Member], found: Gathered[Action]) -> None:
-    """Wait for the declared members that didn't answer, `but` for those that are waited for anyway."""
+    """Plan to wait for desired members that are unresponsive (except those in `but`) and for terminating Pods."""
     for member, outcome in k.view.missing.items():
         if member in but or member in k.spec.leaving:
             continue
