@@ -1,4 +1,4 @@
-"""`python -m valkeyctl.agent`, and the entry of agent.pyz."""
+"""The entry point for `python -m valkeyctl.agent`."""
 
 from valkeyctl.agent.main import main
 

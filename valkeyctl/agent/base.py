@@ -1,4 +1,8 @@
-"""Base class of the agents of all topologies: server monitor, probes, and lazily loaded parts."""
+"""Base class of the agents of all topologies: server monitor, probes, and lazily loaded parts.
+
+The server's start waits for the agent, so this module imports only what loads quickly. The parts that need the API
+server are imported later (see `are_due`).
+"""
 
 from __future__ import annotations
 
@@ -19,34 +23,33 @@ from valkeyctl.dataplane.info import disk_trouble
 if TYPE_CHECKING:
     from valkeyctl.kube.client import Api
 
-# What the agents of all architectures have in common: the server watched, probes answered, heavy parts started late.
-#
-# What is imported here is light, since the server waits for it; what needs the API server follows once the server runs.
-
 HELD_S = 1.0
-"""A start that is held for so long needs addresses from the API server: then its libraries are imported too."""
+"""Seconds after which a held start loads the Kubernetes client, because the gate may need new peer addresses."""
 UNDECLARED_S = 20.0
-"""An instance that is being made has nothing declared yet: `up` forms it, and needs the processor's time meanwhile."""
+"""Seconds to defer the slow imports in a new instance, which needs the CPU while `pulumi up` forms it."""
 PART_BEAT_S = 120.0
 ANSWER_S = 2.0
 
 
 class Held(Protocol):
-    """What keeps the own server from starting: a gate."""
+    """The state of a startup gate, which delays the start of the local server."""
 
     @property
     def holding_since(self) -> float | None:
-        """Since when a start is held, None while none is."""
+        """Return the monotonic time since which a start has been held, or None if no start is pending."""
         ...
 
     @property
     def waits_for(self) -> str:
-        """Why a start that is asked for isn't permitted yet; "" when none is."""
+        """Return why the pending start is not permitted yet, or "" if no start is pending."""
         ...
 
 
 class BaseAgent:
-    """One agent but for what its architecture makes of it: that sets `holds` and `others` before it starts."""
+    """The topology-independent part of an agent.
+
+    A subclass must set `holds` (its startup gate) and `others` (its peers) before `start` is called.
+    """
 
     holds: Held
     others: Peers
@@ -57,11 +60,11 @@ class BaseAgent:
         self.since = time.monotonic()
         self.threads = Threads(log)
         self.files = StoppedServerFiles(environment)
-        self._trouble = ""
+        self._disk_error = ""
         self.watch = Watch(*environment.own_server, self.files.passwords, log, look)
 
     def open(self, paths: dict[str, Callable[[http.Request], http.Response]]) -> Web:
-        """Listen on the agent's port: for probes, and for what else is asked under these paths. Raises OSError."""
+        """Listen on the agent's port, with the probe routes and the routes in `paths`. Raises OSError."""
         probes = {
             "/started": probe(self._started),
             "/ready": probe(self._ready),
@@ -70,32 +73,32 @@ class BaseAgent:
         return Web(self.environment.address, self.environment.agent_port, {**probes, **paths}, self.log)
 
     def start(self) -> None:
-        """Start all that the server needs."""
+        """Start the threads that the server needs in order to start and stop."""
         raise NotImplementedError
 
     def make_leader(self, runtime: Runtime) -> Part:
-        """What heals; imports what is heavy."""
+        """Import and create the reconcile loop."""
         raise NotImplementedError
 
     def start_leader(self) -> None:
-        """Import what heals, and start it; takes its time."""
+        """Import the reconcile loop, which is slow, and start its thread."""
         leader = self.make_leader(self._runtime)
         self.threads.start("leader", PART_BEAT_S, lambda _beat: leader.run())
 
     def start_settings(self) -> None:
-        """Import what follows the declared settings, and start it."""
-        from valkeyctl.agent.config.sync import ConfigSync  # noqa: PLC0415 - imported last
+        """Import `ConfigSync` and start its thread."""
+        from valkeyctl.agent.config.sync import ConfigSync  # noqa: PLC0415 - slow import
 
         settings: Part = ConfigSync(self._runtime)
         self.threads.start("config", PART_BEAT_S, lambda _beat: settings.run())
 
     def api(self) -> Api:
-        """The connection to the API server, made when it is first needed. Errors: KubeError."""
+        """Return the Kubernetes API client, which is created on first use. Raises KubeError."""
         return self._api
 
     @cached_property
     def _api(self) -> Api:
-        from valkeyctl.kube.client import connect  # noqa: PLC0415 - imported when it is needed
+        from valkeyctl.kube.client import connect  # noqa: PLC0415 - slow import
 
         return connect(None, None)
 
@@ -112,7 +115,7 @@ class BaseAgent:
         )
 
     def parts_are_due(self) -> bool:
-        """Whether the server doesn't have to wait for what is heavy any more, or waits for what only that can do."""
+        """Return whether to load the parts that use the API server now. See `are_due`."""
         since, now = self.holds.holding_since, time.monotonic()
         return are_due(
             serving=self.watch.state.serving,
@@ -122,21 +125,24 @@ class BaseAgent:
         )
 
     def settings_are_due(self) -> bool:
-        """Whether the server has to be told a setting now: until it writes the declared file, a crash loses writes."""
-        writes = self.watch.state.facts.get("aof_enabled")
-        return writes is not None and self.files.wants_other_file(log=writes != "0")
+        """Return whether `appendonly` on the running server differs from the spec.
+
+        That is urgent: until the server writes the configured file (AOF or RDB), a crash loses writes.
+        """
+        aof_enabled = self.watch.state.facts.get("aof_enabled")
+        return aof_enabled is not None and self.files.wants_other_file(log=aof_enabled != "0")
 
     def own_server(self) -> client.Link:
-        """A signed-in connection to the own server. Raises OSError."""
+        """Return an authenticated connection to the local server. Raises OSError."""
         return client.connected(*self.environment.own_server, self.files.passwords(), ANSWER_S)
 
     def server_at(self, address: str, port: int) -> client.Link:
-        """A signed-in connection to another server of the instance. Raises OSError."""
+        """Return an authenticated connection to another server of the instance. Raises OSError."""
         return client.connected(address, port, self.files.passwords(), ANSWER_S, secure=secure(self.environment))
 
     def disk_trouble(self, state: ServerState) -> str:
-        """Why the own server, as it was seen, refuses writes because of its disk; "" where it doesn't."""
-        # What it is told of snapshots is in a file, which needn't be read where all is well.
+        """Return the disk error for which the local server refuses writes in `state`, or "" if there is none."""
+        # The RDB settings are in a file, so read them only if INFO reports an error.
         return disk_trouble(state.facts) and disk_trouble(state.facts, snapshots=self.files.snapshots())
 
     def _started(self) -> tuple[bool, str]:
@@ -147,26 +153,34 @@ class BaseAgent:
 
     def _ready(self) -> tuple[bool, str]:
         state = self.watch.state
-        # A drain may evict whoever isn't ready, so a replica stays it for as long as a failover may need its copy.
-        why_not = ("" if state.may_be_promoted else state.not_ready) or self._refuses(state)
-        if not why_not and not state.is_replica and is_without_its_shard(state.nodes, self.environment.pod):
-            why_not = "is no replica of its shard's primary yet"
-        return not why_not, why_not or "serves"
+        # A drain may evict Pods that are not ready, so a replica stays ready while a failover may need its data.
+        reason = ("" if state.may_be_promoted else state.not_ready) or self._write_refusal(state)
+        if not reason and not state.is_replica and is_without_its_shard(state.nodes, self.environment.pod):
+            reason = "is no replica of its shard's primary yet"
+        return not reason, reason or "serves"
 
-    def _refuses(self, state: ServerState) -> str:
-        """Why a server that serves refuses writes; "" where it doesn't. Kubernetes shows no reason, so it is logged."""
-        trouble = self.disk_trouble(state)
-        if trouble != self._trouble:
-            self._trouble = trouble
-            if trouble:
-                self.log.warning("disk", f"the server refuses writes and isn't ready: {trouble}")
+    def _write_refusal(self, state: ServerState) -> str:
+        """Return why the server refuses writes, or "". Changes are logged, since Kubernetes shows no reason."""
+        error = self.disk_trouble(state)
+        if error != self._disk_error:
+            self._disk_error = error
+            if error:
+                self.log.warning("disk", f"the server refuses writes and isn't ready: {error}")
             else:
                 self.log.info("disk", "the server writes to its disk again")
-        return f"refuses writes: {trouble}" if trouble else ""
+        return f"refuses writes: {error}" if error else ""
 
 
 def are_due(*, serving: bool, held_s: float, declared: bool, up_s: float) -> bool:
-    """Whether to import what is heavy: at once where a start is held, else when the server serves and an agent may have
-    something to do. `held_s` since when a start is held, `up_s` since when the agent runs, both in seconds.
+    """Return whether to import the slow modules.
+
+    They are due if a start has been held for `HELD_S`, or if the server is serving and there may be something to
+    reconcile.
+
+    Args:
+        serving: Whether the local server is serving.
+        held_s: Seconds for which the pending start has been held; 0 if there is none.
+        declared: Whether the desired state is mounted.
+        up_s: Seconds since the agent started.
     """
     return held_s > HELD_S or (serving and (declared or up_s > UNDECLARED_S))

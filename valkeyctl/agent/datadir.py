@@ -15,22 +15,26 @@ from valkeyctl.dataplane.slots import SlotSet
 from valkeyctl.dataplane.view import Peer, Role
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The head of a snapshot file: where in the replication stream it was made, and whether anything is in it.
+# The RDB header.
 #
-# The format: a magic word of nine bytes, then fields, each the byte 0xFA, a name and a value; then the contents. A text
-# is a length and its bytes, or a small number in a form of its own.
+# An RDB file starts with a nine-byte magic string, followed by AUX fields (the byte 0xFA, a name and a value) and then
+# the keys. A string is encoded either as a length and its bytes, or as a small integer.
 
 HEAD_BYTES = 4096
-"""The fields are a few hundred bytes."""
+"""Bytes to read from the start of an RDB file. The AUX fields take a few hundred."""
 _MAGIC = (b"REDIS", b"VALKEY")
-_FIELD, _END = 0xFA, 0xFF
+_OPCODE_AUX, _OPCODE_EOF = 0xFA, 0xFF
 
 
 @dataclass(frozen=True)
 class Head:
-    """What a snapshot tells of itself: "" and None where it doesn't say. `empty` is only true where that is certain.
+    """The metadata in an RDB header. Missing fields are "" or None.
 
-    `begun_at`: when it was begun, in whole seconds of the epoch; it has what was written before.
+    Attributes:
+        replication_id: The replication stream that the file was saved from.
+        offset: The position in that stream, in bytes.
+        empty: True only if the file certainly has no keys.
+        begun_at: Unix time in whole seconds at which the save began. The file has all earlier writes.
     """
 
     replication_id: str = ""
@@ -40,30 +44,33 @@ class Head:
 
 
 def read_head(start: bytes) -> Head:
-    """Read the first HEAD_BYTES of a snapshot. What isn't understood tells nothing."""
+    """Parse the first `HEAD_BYTES` of an RDB file. Returns a default `Head` if they are malformed."""
     if not start.startswith(_MAGIC):
         return Head()
     fields: dict[bytes, bytes] = {}
     try:
         at = 9
-        while start[at] == _FIELD:
-            name, at = _text(start, at + 1)
-            fields[name], at = _text(start, at)
-        follows = start[at]
+        while start[at] == _OPCODE_AUX:
+            name, at = _read_string(start, at + 1)
+            fields[name], at = _read_string(start, at)
+        next_opcode = start[at]
         offset = int(fields[b"repl-offset"]) if b"repl-offset" in fields else None
         begun_at = int(fields[b"ctime"]) if b"ctime" in fields else None
     except (IndexError, ValueError):
         return Head()
-    stream = fields.get(b"repl-id", b"").decode("ascii", "replace")
-    return Head(stream, offset, empty=follows == _END, begun_at=begun_at)
+    replication_id = fields.get(b"repl-id", b"").decode("ascii", "replace")
+    return Head(replication_id, offset, empty=next_opcode == _OPCODE_EOF, begun_at=begun_at)
 
 
-def _text(start: bytes, at: int) -> tuple[bytes, int]:
-    """A text, and where it ends. Raises ValueError for a form that no field has, IndexError where the bytes end."""
+def _read_string(start: bytes, at: int) -> tuple[bytes, int]:
+    """Decode the RDB string at index `at` and return it with its end index.
+
+    Raises ValueError for an encoding that AUX fields do not use, and IndexError if the input is truncated.
+    """
     first = start[at]
     form, low = first >> 6, first & 0x3F
     if form == 3:
-        return _number(start, at, low)
+        return _read_integer(start, at, low)
     if form == 0:
         length, at = low, at + 1
     elif form == 1:
@@ -77,8 +84,8 @@ def _text(start: bytes, at: int) -> tuple[bytes, int]:
     return start[at : at + length], at + length
 
 
-def _number(start: bytes, at: int, form: int) -> tuple[bytes, int]:
-    """A number that is stored as such, in one, two or four bytes, as the text that it stands for."""
+def _read_integer(start: bytes, at: int, form: int) -> tuple[bytes, int]:
+    """Decode an integer of one, two or four bytes and return its decimal string with its end index."""
     if form > 2:
         raise ValueError("a number of a form that isn't known")
     end = at + 1 + (1 << form)
@@ -88,66 +95,72 @@ def _number(start: bytes, at: int, form: int) -> tuple[bytes, int]:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What a server that doesn't run has left on its disk: its place in the cluster, and the data that it would load.
+# The cluster state that a stopped server left on disk, and the data that it would load.
 
 NODE_TABLE, SNAPSHOT = "nodes.conf", "dump.rdb"
 LOG_FOLDER, LOG_MANIFEST = "appendonlydir", "appendonly.aof.manifest"
 LOG_TO_BE = "temp-appendonly.aof.incr"
-"""What a server that has copied everything writes to, until all that it copied is in a log too; only then the manifest
-names that."""
+"""The temporary AOF that a server writes after a full sync. The manifest lists it only once the rewrite is done."""
 
 MemberNamed = Callable[[str], Member | None]
-"""The member whose server announces this host name; None for a name that isn't the instance's."""
+"""A function that maps an announced host name to its member, or to None if the name is foreign."""
 
 
-class Unreadable(ValueError):  # noqa: N818  (what it is, not what went wrong)
-    """There is a node table, and it isn't understood, so that nothing can be told of this member."""
+class Unreadable(ValueError):  # noqa: N818
+    """An error raised when `nodes.conf` exists but cannot be parsed, so the member's status is unknown."""
 
 
 def read_disk(
     folder: Path, member: Member, member_named: MemberNamed, *, appendonly: bool, always: bool
 ) -> MemberStatus:
-    """The tale of `member` while its server is down, out of the server's folder; the tale of a new node if it is empty.
+    """Build the status of a member whose server is down from its data directory.
 
-    `appendonly` and `always` are what the server will be started with: one with `appendonly yes` loads its log and
-    nothing else, any other its snapshot (see `loads_log`); `always` says that `appendfsync` is so. `held` is the
-    caller's to add.
+    Without a `nodes.conf`, the status is that of a new node. The caller must set `held`.
 
-    Raises Unreadable, and OSError where the disk fails.
+    Args:
+        folder: The server's data directory.
+        member: The member that owns the directory.
+        member_named: Resolves the host names in `nodes.conf`.
+        appendonly: Whether the server will load the AOF rather than the RDB file (see `loads_log`).
+        always: Whether the server runs with `appendfsync always`.
+
+    Raises:
+        Unreadable: `nodes.conf` is malformed.
+        OSError: The disk cannot be read.
     """
     table = read_text(folder / NODE_TABLE)
     if not table.strip():
         return MemberStatus(member, data=_data(folder, Role.PRIMARY, appendonly=appendonly, always=always))
     try:
         epoch = _current_epoch(table)
-        me, others = node_table(table)
+        myself, others = node_table(table)
     except (ValueError, IndexError, KeyError) as error:
         raise Unreadable(f"{NODE_TABLE} isn't understood: {error}") from error
     return MemberStatus(
         member=member,
-        node_id=me.node_id,
-        role=me.role,
-        primary_id=me.primary_id,
-        slots=me.slots,
+        node_id=myself.node_id,
+        role=myself.role,
+        primary_id=myself.primary_id,
+        slots=myself.slots,
         importing=SlotSet.of(parse.importing(_nodes(table))),
-        config_epoch=me.config_epoch,
+        config_epoch=myself.config_epoch,
         current_epoch=epoch,
-        data=_data(folder, me.role, appendonly=appendonly, always=always),
-        owners=owners(me.primary_id, others.values(), member_named),
-        followers=followers(me.primary_id or me.node_id, others.values(), member_named),
+        data=_data(folder, myself.role, appendonly=appendonly, always=always),
+        owners=owners(myself.primary_id, others.values(), member_named),
+        followers=followers(myself.primary_id or myself.node_id, others.values(), member_named),
     )
 
 
 def read_data(folder: Path, *, appendonly: bool, always: bool) -> Data:
-    """What the server of a dataset's member would load; see `read_disk`. Raises OSError where the disk fails.
+    """Return the data that the server of a replication group would load. See `read_disk`. Raises OSError.
 
-    A disk doesn't tell whether its server was a primary: one without a key and without a place counts as nothing.
+    The disk does not record the server's role, so files without keys and without an offset count as no data.
     """
     return _data(folder, Role.REPLICA, appendonly=appendonly, always=always)
 
 
 def owners(primary_id: str, others: Iterable[Peer], member_named: MemberNamed) -> tuple[Owner, ...]:
-    """Those of the other nodes that own slots, and the own primary ("" for none) whatever it owns."""
+    """Return the other nodes that own slots, and the primary `primary_id` ("" for none) even if it owns none."""
     return tuple(
         Owner(peer.node_id, member_named(peer.host), peer.config_epoch, peer.slots)
         for peer in others
@@ -156,7 +169,7 @@ def owners(primary_id: str, others: Iterable[Peer], member_named: MemberNamed) -
 
 
 def followers(shard_id: str, others: Iterable[Peer], member_named: MemberNamed) -> tuple[Follower, ...]:
-    """Those of the other nodes that are replicas in a shard, which its primary's id names."""
+    """Return the other nodes that are replicas of the primary with the node ID `shard_id`."""
     return tuple(
         Follower(peer.node_id, member_named(peer.host), peer.primary_id)
         for peer in others
@@ -165,43 +178,44 @@ def followers(shard_id: str, others: Iterable[Peer], member_named: MemberNamed) 
 
 
 def persistence(*files: str) -> tuple[bool, bool]:
-    """What texts of valkey.conf say of `appendonly` and `appendfsync always`; of several entries the last one holds."""
-    said = {"appendonly": "no", "appendfsync": "everysec"}
+    """Return whether the valkey.conf texts set `appendonly yes` and `appendfsync always`. The last entry wins."""
+    values = {"appendonly": "no", "appendfsync": "everysec"}
     for line in (line for text in files for line in text.splitlines()):
         name, _, value = line.strip().partition(" ")
-        if name.lower() in said:
-            said[name.lower()] = value.strip().strip("\"'").lower()
-    return said["appendonly"] == "yes", said["appendfsync"] == "always"
+        if name.lower() in values:
+            values[name.lower()] = value.strip().strip("\"'").lower()
+    return values["appendonly"] == "yes", values["appendfsync"] == "always"
 
 
 def saves(*files: str) -> bool:
-    """Whether texts of valkey.conf have a server take snapshots by itself."""
-    said = [line for text in files for line in text.splitlines()]
-    return any(line.startswith("save ") and line.removeprefix("save ").strip("\"' ") for line in said)
+    """Return whether the valkey.conf texts enable automatic RDB saves."""
+    lines = [line for text in files for line in text.splitlines()]
+    return any(line.startswith("save ") and line.removeprefix("save ").strip("\"' ") for line in lines)
 
 
 def loads_log(folder: Path, *files: str) -> bool:
-    """Whether a server with these texts of valkey.conf is to load its log; else it loads its snapshot.
+    """Return whether a server with these valkey.conf texts should load the AOF rather than the RDB file.
 
-    By itself it loads the one that `appendonly` names and nothing else: after a change from one to the other it would
-    be empty, or as it was when the other one was last written. So it loads the newer one, and is told `appendonly` when
-    it runs. Where neither is written any more nothing is kept, and an old log is none of its data. Raises OSError.
+    Valkey loads only the file that `appendonly` selects. After that setting changes, the server would start empty or
+    with stale data. So it is started with the newer file, and gets the configured `appendonly` once it runs. If both
+    kinds of persistence are disabled, a leftover AOF is ignored. Raises OSError.
     """
-    declared, _ = persistence(*files)
-    log = _log(folder / LOG_FOLDER, Role.PRIMARY, Kind.LOG).written_at
+    appendonly, _ = persistence(*files)
+    aof_written_at = _aof_data(folder / LOG_FOLDER, Role.PRIMARY, Kind.LOG).written_at
     try:
-        head, written_at = _head_of(folder / SNAPSHOT)
+        head, written_at = _read_rdb_header(folder / SNAPSHOT)
     except FileNotFoundError:
-        return declared or (log is not None and saves(*files))
-    if log is None:
-        return declared and head.empty
-    # It has what the log has only if it was begun after the log's last write; a copied one has the time of another.
-    newer = head.begun_at is not None and min(head.begun_at, written_at) > log
-    return not newer and (declared or saves(*files))
+        return appendonly or (aof_written_at is not None and saves(*files))
+    if aof_written_at is None:
+        return appendonly and head.empty
+    # The RDB file covers the AOF only if the save began after the AOF's last write. A file received from a primary
+    # carries that machine's time, so the local modification time must be later too.
+    newer = head.begun_at is not None and min(head.begun_at, written_at) > aof_written_at
+    return not newer and (appendonly or saves(*files))
 
 
 def node_table(text: str) -> tuple[Peer, Mapping[str, Peer]]:
-    """The server itself and the other nodes, by id, out of the text of a node table. Raises as `wire.node_table`."""
+    """Parse `nodes.conf` into the local node and the other nodes by ID. Raises as `parse.node_table`."""
     return parse.node_table(_nodes(text))
 
 
@@ -210,11 +224,11 @@ def _nodes(text: str) -> str:
 
 
 def ceded(folder: Path, heir_id: str) -> str:
-    """The node table of a server's folder, changed so that it starts as a replica of `heir_id` and claims no slots.
+    """Return `nodes.conf` rewritten so that the server starts as a replica of node `heir_id`, without slots.
 
-    Believed as it is, its claims may win over newer ones: where its epoch is also that of another primary, which a
-    takeover without a majority can bring about, the one with the smaller id raises its own above all others. Where the
-    table doesn't know the heir, the server starts as a primary without slots. Raises OSError.
+    With the unchanged file, stale slot claims could win over newer ones. A takeover without a majority can give two
+    primaries the same config epoch, and the one with the smaller ID then raises its epoch above all others. If the file
+    does not list `heir_id`, the server starts as a primary without slots. Raises OSError.
     """
     lines = [line.split(" ") for line in read_text(folder / NODE_TABLE).splitlines()]
     known = any(line[0] == heir_id for line in lines)
@@ -231,46 +245,47 @@ def ceded(folder: Path, heir_id: str) -> str:
 
 def _data(folder: Path, role: Role, *, appendonly: bool, always: bool) -> Data:
     if not appendonly:
-        return _snapshot(folder / SNAPSHOT, role)
-    return _log(folder / LOG_FOLDER, role, Kind.FULL_LOG if always else Kind.LOG)
+        return _rdb_data(folder / SNAPSHOT, role)
+    return _aof_data(folder / LOG_FOLDER, role, Kind.FULL_LOG if always else Kind.LOG)
 
 
-def _snapshot(file: Path, role: Role) -> Data:
+def _rdb_data(file: Path, role: Role) -> Data:
     try:
-        head, written_at = _head_of(file)
+        head, written_at = _read_rdb_header(file)
     except FileNotFoundError:
         return Data()
-    if role is Role.REPLICA and _is_no_copy(head):
+    if role is Role.REPLICA and _never_synced(head):
         return Data()
     return Data(Kind.SNAPSHOT, head.replication_id, head.offset, written_at)
 
 
-def _head_of(snapshot: Path) -> tuple[Head, float]:
-    """What a snapshot tells of itself, and when it was last written to."""
-    with snapshot.open("rb") as opened:
-        return read_head(opened.read(HEAD_BYTES)), os.fstat(opened.fileno()).st_mtime
+def _read_rdb_header(snapshot: Path) -> tuple[Head, float]:
+    """Return the header and the modification time of an RDB file."""
+    with snapshot.open("rb") as file:
+        return read_head(file.read(HEAD_BYTES)), os.fstat(file.fileno()).st_mtime
 
 
-def _log(folder: Path, role: Role, kind: Kind) -> Data:
-    """The parts of a log are named in its manifest: a snapshot to begin with, and files that it grew by since."""
-    words = [line.split() for line in read_text(folder / LOG_MANIFEST).splitlines()]
-    names = [word[1] for word in words if len(word) >= 6 and word[0] == "file" and word[5] != "h"]
+def _aof_data(folder: Path, role: Role, kind: Kind) -> Data:
+    """Describe the AOF, whose manifest lists a base file and incremental files."""
+    entries = [line.split() for line in read_text(folder / LOG_MANIFEST).splitlines()]
+    names = [entry[1] for entry in entries if len(entry) >= 6 and entry[0] == "file" and entry[5] != "h"]
     parts = [folder / name for name in names if (folder / name).exists()]
     if not parts:
         return Data()
     written_at = max(part.stat().st_mtime for part in parts)
-    # That of a primary may be all that it ever had, unless it was promoted while its copy was still to be logged, or
-    # `appendonly` was switched on a moment before.
+    # A primary's empty AOF is valid data, unless the primary was promoted before its full sync reached the AOF, or
+    # `appendonly` had only just been enabled.
     behind = _is_behind(folder, written_at)
-    if (role is Role.REPLICA or behind) and all(_has_nothing(part) for part in parts):
+    if (role is Role.REPLICA or behind) and all(_is_empty_part(part) for part in parts):
         return Data()
-    # Nor does such a log reach as far as its server had come.
+    # An incomplete AOF does not reach the server's last offset, so report offset 0.
     return Data(Kind.LOG, offset=0, written_at=written_at) if behind else Data(kind, written_at=written_at)
 
 
 def _is_behind(folder: Path, written_at: float) -> bool:
-    """Whether the last server ended before its log had what it had copied. Where another one has written to its log
-    since, what the one before had begun tells nothing.
+    """Return whether the last server exited before the data of its full sync reached the AOF.
+
+    A temporary file that is older than the AOF's last write was left by an earlier server, and is ignored.
     """
     try:
         return (folder / LOG_TO_BE).stat().st_mtime >= written_at
@@ -278,14 +293,14 @@ def _is_behind(folder: Path, written_at: float) -> bool:
         return False
 
 
-def _has_nothing(part: Path) -> bool:
-    with part.open("rb") as opened:
-        start = opened.read(HEAD_BYTES)
+def _is_empty_part(part: Path) -> bool:
+    with part.open("rb") as file:
+        start = file.read(HEAD_BYTES)
     return not start or read_head(start).empty
 
 
-def _is_no_copy(head: Head) -> bool:
-    """Whether a replica's snapshot is that of a server that never followed anybody: empty, and without a place."""
+def _never_synced(head: Head) -> bool:
+    """Return whether a replica's RDB file is from a server that never synced: no keys and no offset."""
     return head.empty and head.offset is None
 
 
@@ -296,7 +311,7 @@ def _current_epoch(table: str) -> int:
 
 
 def read_text(file: Path) -> str:
-    """The text of a file, "" when there is none."""
+    """Return the text of a file, or "" if the file does not exist."""
     try:
         return read_shared(file).decode("utf-8", "replace")
     except FileNotFoundError:

@@ -16,32 +16,37 @@ from valkeyctl.dataplane.model import BUS_PORT, CLIENT_PORT, Address, Member, me
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA, bus_port
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The agent's own port; the server's are in `dataplane.model`.
+# The agent's port. The server's ports are in `dataplane.model`.
 
 AGENT_PORT = 9379
-"""Probes of the kubelet and the talk between agents, over HTTP."""
+"""The HTTP port for kubelet probes and the peer API."""
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Who this agent is, and where its files and ports are, as the Pod template says in environment variables.
+# The agent's identity, paths and ports, from the environment variables in the Pod template.
 
 SOCKET = "server.sock"
-"""In `run`. `probe.sh` and the server's file name it, too."""
+"""The server's Unix socket in `Environment.run`. `probe.sh` and valkey.conf use the same name."""
 
 
 @dataclass(frozen=True)
 class Environment:
-    """One agent's place.
+    """The identity and configuration of one agent. All members use the same ports.
 
-    `pod`, `namespace`, `instance` are names in Kubernetes, `address` is the Pod's IP, and `host` the DNS name that its
-    server announces. The ports are the same on all members. `config` is the folder of the mounted ConfigMap, `secret`
-    the mounted password file, `data` the server's folder, and `run` the folder on a memory volume that agent and server
-    share. `declared` is there from the start where the instance was declared before this Pod was made; what it says is
-    read from the API server. `tls` is the folder of the certificates where the servers speak TLS; None: they don't.
-
-    `architecture` is that of the instance. For a dataset `automatic_failover_s` is the duration of the Lease by which
-    the agents fail over (None: they don't), and `sentinels` those that decide instead, which know it as
-    `sentinel_name`, and whose password is in the file `sentinel_secret`.
+    Attributes:
+        address: The Pod's IP address.
+        host: The DNS name that the server announces.
+        config: The directory of the mounted ConfigMap.
+        secret: The mounted password file.
+        data: The server's data directory.
+        declared: The mounted desired state. It exists from the start if it was published before the Pod was created.
+        run: The directory on a memory volume that the agent and the server share.
+        tls: The directory of the certificates, or None without TLS.
+        architecture: The instance's topology.
+        automatic_failover_s: The duration of the primary Lease in seconds, or None without Lease failover.
+        sentinels: The addresses of the Sentinels, in the `failover` topology.
+        sentinel_name: The name under which the Sentinels monitor the replication group.
+        sentinel_secret: The file with the Sentinels' password.
     """
 
     pod: str
@@ -68,27 +73,28 @@ class Environment:
 
     @property
     def own_server(self) -> tuple[str, int]:
-        """Where the own server is: its address and port. With TLS it is the path of its socket in this Pod, so that the
-        two understand each other whatever has become of their certificates.
+        """Return the address and port of the local server.
+
+        With TLS, the address is the path of the Unix socket, so that invalid certificates cannot lock the agent out.
         """
         return (self.address, self.client_port) if self.tls is None else (str(self.run / SOCKET), 0)
 
     @cached_property
     def domain(self) -> str:
-        """What follows the first label of the members' host names; only names in it are of this instance."""
+        """Return the DNS domain of the members' host names. Names outside it do not belong to this instance."""
         return self.host.partition(".")[2]
 
     def host_of(self, member: Member) -> str:
-        """The name that a member's server announces."""
+        """Return the host name that a member's server announces."""
         return f"{self.instance}-{member}.{self.domain}"
 
     def member_named(self, host: str) -> Member | None:
-        """The member whose server announces `host`; None when that is no name of this instance."""
+        """Return the member whose server announces `host`, or None if the name is not of this instance."""
         return member_of_host(self.instance, host) if host.partition(".")[2] == self.domain else None
 
 
 def read_environment(variables: Mapping[str, str]) -> Environment:
-    """The environment as the variables say. Raises ValueError, naming the variable that is missing or wrong."""
+    """Parse the environment variables. Raises ValueError, naming the variable that is missing or invalid."""
 
     def needed(name: str) -> str:
         value = variables.get(name, "")
@@ -147,13 +153,13 @@ def _seconds(name: str, variables: Mapping[str, str]) -> float | None:
 
 
 def _addresses(name: str, variables: Mapping[str, str]) -> tuple[Address, ...]:
-    found: list[Address] = []
+    addresses: list[Address] = []
     for text in filter(None, variables.get(name, "").split(",")):
         host, colon, port = text.rpartition(":")
         if not colon or not host or not port.isdigit():
             raise ValueError(f"{name} is a list of host:port, and this is none: {text!r}")
-        found.append(Address(host, int(port)))
-    return tuple(found)
+        addresses.append(Address(host, int(port)))
+    return tuple(addresses)
 
 
 # ----------------------------------------------------------------------------------------------------------------------

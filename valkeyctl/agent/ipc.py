@@ -1,4 +1,9 @@
-"""Requests from the server container's scripts to the agent, over files and named pipes."""
+"""Requests from the server container's scripts to the agent, over files and named pipes on a shared volume.
+
+The script writes a random token to the file `request`, and the agent answers by writing that token to `permit`. Both
+files are replaced atomically, so either side can restart at any time and resume from their contents. The pipes `wake`
+(to the agent) and `go` (to the script) carry no state; they only avoid polling.
+"""
 
 from __future__ import annotations
 
@@ -11,65 +16,59 @@ from pathlib import Path
 
 from valkeyctl.agent.config.files import read_shared
 
-# How the server's container asks the agent for something, and waits for its word: files and pipes on a shared volume.
-#
-# The asker writes a random token to `request`, and gets it back in `permit`. Both are replaced as a whole, so that each
-# side can end and come back at any moment and goes on from what it finds. The pipes `wake` and `go` only wake the other
-# side, so that nobody has to look again and again: what counts is in the files.
-
-_TAKEN_BACK = "-"
+_REVOKED = "-"
 
 
 class IpcChannel:
-    """The agent's side of one such folder; start.sh and handover.sh are at the other."""
+    """The agent's end of one IPC directory. `start.sh` or `handover.sh` is at the other end."""
 
     def __init__(self, folder: Path) -> None:
-        """Make folder and pipes where they don't exist yet: an asker may hold them open already."""
+        """Create the directory and the pipes. Existing pipes are kept, since a script may have them open."""
         self._folder = folder
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         for name in ("wake", "go"):
             _make_pipe(folder / name)
-        # Both ends in one: so that it never reads as ended when the last asker closes it.
+        # O_RDWR keeps a writer open, so the pipe does not report EOF when the last script closes it.
         self._wake = os.open(folder / "wake", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
 
     def wait(self, timeout_s: float) -> None:
-        """Return when somebody has asked, at the latest after `timeout_s`."""
+        """Block until a script or `knock` wakes the agent, for at most `timeout_s` seconds."""
         if select.select([self._wake], [], [], timeout_s)[0]:
             with suppress(BlockingIOError):
                 os.read(self._wake, 4096)
 
     def knock(self) -> None:
-        """Have whoever is in `wait` return; from another thread of the agent."""
-        with suppress(BlockingIOError):  # so many knocks are unheard that one more makes no difference
+        """Wake the thread that is blocked in `wait`. Called from another thread of the agent."""
+        with suppress(BlockingIOError):  # The pipe is full, so a wake-up is already pending.
             os.write(self._wake, b"\n")
 
     def asked(self) -> str:
-        """The token of a request that has no answer yet; "" when there is none."""
-        token = _word(self._folder / "request")
-        return "" if token == _word(self._folder / "permit").lstrip(_TAKEN_BACK) else token
+        """Return the token of the pending request, or "" if there is none."""
+        token = _read_token(self._folder / "request")
+        return "" if token == _read_token(self._folder / "permit").lstrip(_REVOKED) else token
 
     def answered(self) -> str:
-        """The token of the request that was answered last; "" when there was none, or the answer was taken back."""
-        token = _word(self._folder / "permit")
-        return "" if token.startswith(_TAKEN_BACK) else token
+        """Return the token of the last answered request, or "" if there is none or the answer was revoked."""
+        token = _read_token(self._folder / "permit")
+        return "" if token.startswith(_REVOKED) else token
 
     def answer(self, token: str, text: str = "") -> None:
-        """Answer a request; the asker goes on at once. `text`, one line, tells what became of it. Idempotent."""
+        """Answer a request and wake the script. `text` is an optional one-line result. Idempotent."""
         self._write(f"{token} {text}".rstrip())
         self.ring()
 
     def take_back(self) -> None:
-        """Whatever the last answer permitted is over; the request that it was for isn't asked any more. Idempotent."""
+        """Revoke the last answer. Its request does not become pending again. Idempotent."""
         if token := self.answered():
-            self._write(_TAKEN_BACK + token)
+            self._write(_REVOKED + token)
 
     def _write(self, line: str) -> None:
-        written = self._folder / "permit.new"
-        written.write_text(f"{line}\n")
-        written.replace(self._folder / "permit")
+        temporary = self._folder / "permit.new"
+        temporary.write_text(f"{line}\n")
+        temporary.replace(self._folder / "permit")
 
     def still(self, beat: Callable[[], None]) -> Callable[[], None]:
-        """To be called while a request is attended to that takes long: its asker goes on waiting. Calls `beat` too."""
+        """Return a heartbeat for a slow request, which calls `beat` and signals the script to keep waiting."""
 
         def attended() -> None:
             beat()
@@ -78,18 +77,18 @@ class IpcChannel:
         return attended
 
     def ring(self) -> None:
-        """Have the asker look at the answer. Does nothing when nobody waits."""
+        """Wake the script so that it reads `permit`. Does nothing if no script is waiting."""
         try:
             go = os.open(self._folder / "go", os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-        except OSError:  # nobody has it open for reading
+        except OSError:  # The pipe has no reader.
             return
-        # Nobody reads any more, or so many rings are unread that one more makes no difference.
+        # The reader has exited, or the pipe is full and a wake-up is already pending.
         with suppress(BrokenPipeError, BlockingIOError):
             os.write(go, b"\n")
         os.close(go)
 
 
-def _word(path: Path) -> str:
+def _read_token(path: Path) -> str:
     try:
         return read_shared(path).decode().partition("\n")[0].partition(" ")[0]
     except OSError:

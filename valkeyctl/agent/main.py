@@ -1,4 +1,8 @@
-"""Entry point of the agent, and the wiring of a cluster member's agent."""
+"""Entry point of the agent, and the wiring of a cluster member's agent.
+
+Each part runs in its own thread. The process exits on SIGTERM or when a thread fails. The server's start waits for the
+agent, so the reconcile loop and the config sync, which are slow to import, are loaded later.
+"""
 
 from __future__ import annotations
 
@@ -23,24 +27,19 @@ from valkeyctl.agent.self_report import StatusReporter
 from valkeyctl.agent.startup_gate import StartupGate
 from valkeyctl.kube.labels import CLUSTER
 
-# The agent's process: makes the parts, runs each in a thread, and ends when it is asked to or when one of them fails.
-#
-# What is imported here is light, since the server waits for it; the leader and the settings follow once the server
-# runs.
-
 SETTINGS_LATER_S = 10.0
-"""The settings that the server starts with are fresh, but for the file that it loads; who heals comes first."""
+"""Seconds by which the config sync starts after the reconcile loop. A new server's settings are already current."""
 FAILED_S = 1.0
-"""How soon it is noticed that a part has failed: the process ends then."""
+"""Seconds between checks for a failed thread, which ends the process."""
 END_S = 2.0
-"""How long who leads has to give the Lease back. Nobody else is waited for: a Pod that is replaced waits for this."""
+"""Seconds for the reconcile loop to release its Lease at exit. Other threads are not joined, to keep rollouts fast."""
 
 
 class Agent(BaseAgent):
-    """All parts of one agent of a cluster's, connected."""
+    """The agent of a cluster member."""
 
     def __init__(self, environment: Environment, log: Log) -> None:
-        """Raises OSError when the port or the shared volume can't be used."""
+        """Create and connect the parts. Raises OSError if the port or the shared volume cannot be used."""
         super().__init__(environment, log)
         files = self.files
         self.upstream = Upstream(AppliedConfig(environment.run), self.watch, self.server_at, self.own_server, log)
@@ -55,13 +54,13 @@ class Agent(BaseAgent):
         self.handover = Switchover(
             IpcChannel(environment.run / "handover"), self.watch, self.server_at, log, last_copy.wait
         )
-        self.watch.listeners += [self.gate.listen, self.telling.note, self.promotion.note, self._read_table]
-        self.web = self.open({peers.PATH: self._hear, "/may-end": last_copy.answer})
-        # What a server that ran here before knew of its peers' addresses.
+        self.watch.listeners += [self.gate.listen, self.telling.note, self.promotion.note, self._learn_peer_addresses]
+        self.web = self.open({peers.PATH: self._handle_peer_request, "/may-end": last_copy.answer})
+        # Seed the peer addresses from the previous server's nodes.conf.
         self.peers.read_table(files.node_table())
 
     def start(self) -> None:
-        """Start all that the server needs."""
+        """Start the threads that the server needs in order to start and stop."""
         start, stopping = self.threads.start, self.threads.stopping
         start("watch", 10.0, lambda beat: self.watch.run(stopping, beat))
         start("gate", 10.0, lambda beat: self.gate.run(self.telling, self.peers, stopping, beat))
@@ -71,61 +70,61 @@ class Agent(BaseAgent):
         start("handover", 30.0, lambda beat: self.handover.run(stopping, beat))
 
     def make_leader(self, runtime: Runtime) -> Part:
-        """See `Body.make_leader`."""
+        """Import and create the reconcile loop of a cluster."""
         from valkeyctl.agent.reconcile.leader import Leader  # noqa: PLC0415
 
         return Leader(runtime, api=self.api)
 
-    def _read_table(self, state: ServerState) -> None:
+    def _learn_peer_addresses(self, state: ServerState) -> None:
         if state.serving:
             self.peers.read_table(state.nodes)
 
-    def _hear(self, asked: http.Request) -> http.Response:
-        """Another agent tells its tale, and asks for ours."""
+    def _handle_peer_request(self, asked: http.Request) -> http.Response:
+        """Handle a peer API request: verify the peer's status and respond with the local one."""
         if asked.method != "POST":
             return http.Response(405, b"tales are told by POST\n", {"Allow": "POST"})
         try:
-            theirs, nonce = self.letters.read_question(asked)
+            peer_status, nonce = self.letters.read_question(asked)
         except NotOurs as error:
             return http.Response(403, f"{error}\n".encode())
-        self.promotion.hint(theirs)
+        self.promotion.hint(peer_status)
         try:
-            own = self.telling.fresh_for(theirs)
+            local_status = self.telling.fresh_for(peer_status)
         except (OSError, Unreadable) as error:
             return http.Response(503, f"there is nothing to tell: {error}\n".encode())
-        return self.letters.answer(theirs.member, nonce, self.gate.promise(own, theirs))
+        return self.letters.answer(peer_status.member, nonce, self.gate.promise(local_status, peer_status))
 
 
 def agent_of(environment: Environment, log: Log) -> BaseAgent:
-    """The agent for the architecture of the instance. Raises OSError when the port or the volume can't be used."""
+    """Create the agent for the instance's topology. Raises OSError if the port or the shared volume cannot be used."""
     if environment.architecture == CLUSTER:
         return Agent(environment, log)
-    from valkeyctl.agent.replication.main import ReplicationAgent  # noqa: PLC0415 - a cluster's agent has no use for it
+    from valkeyctl.agent.replication.main import ReplicationAgent  # noqa: PLC0415 - unused in a cluster
 
     return ReplicationAgent(environment, log)
 
 
 def main() -> None:
-    """Run until SIGTERM: exit code 0. Exit code 1 when a part failed: the kubelet starts the agent again."""
+    """Run the agent. Exit with 0 on SIGTERM, or with 1 if a thread failed, so that the kubelet restarts it."""
     environment = read_environment(os.environ)
     os.umask(0o077)
     log = Log(as_json=environment.json_log)
     threading.stack_size(512 << 10)
     agent = agent_of(environment, log)
     threads = agent.threads
-    asked = ShutdownSignal(threads.stopping)
+    shutdown = ShutdownSignal(threads.stopping)
     agent.start()
     cpu_s = round(time.process_time(), 3)
     log.info("agent", f"{environment.member} of {environment.instance} is up", cpu_s=cpu_s)
     settings_at: float | None = None
-    while not asked.wait(0.1):
+    while not shutdown.wait(0.1):
         if settings_at is None and agent.parts_are_due():
             agent.start_leader()
             settings_at = time.monotonic() + SETTINGS_LATER_S
         if settings_at is not None and (time.monotonic() >= settings_at or agent.settings_are_due()):
             agent.start_settings()
             break
-    while not asked.wait(FAILED_S):
+    while not shutdown.wait(FAILED_S):
         pass
     agent.watch.poke()
     threads.end("leader", END_S)

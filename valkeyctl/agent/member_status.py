@@ -15,30 +15,30 @@ from valkeyctl.dataplane.slots import EMPTY, SlotSet
 from valkeyctl.dataplane.view import Role
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Reading what another agent told, as JSON: a value of another kind than expected is nonsense, not a surprise later.
+# Type-checked access to JSON from peers, so that a wrong type fails during decoding rather than later.
 
 _Value = TypeVar("_Value", str, int, bool)
 _Number = TypeVar("_Number", int, float, bool)
 
 
 class Fields:
-    """A JSON object, read by kinds. All raise ValueError for a value of another kind than was asked for."""
+    """A JSON object with typed accessors. Each raises ValueError for a value of the wrong type."""
 
     def __init__(self, told: object) -> None:
         if not isinstance(told, Mapping):
-            raise ValueError("not a JSON object")  # noqa: TRY004  (nonsense from outside is a value)
-        self._told = cast(Mapping[str, object], told)
+            raise ValueError("not a JSON object")  # noqa: TRY004 - invalid input, not a programming error
+        self._values = cast(Mapping[str, object], told)
 
     def get(self, key: str, default: _Value) -> _Value:
-        """The value, of the kind that the default has."""
-        value = self._told.get(key, default)
+        """Return the value of `key`, which must have the type of `default`, or `default` if the key is missing."""
+        value = self._values.get(key, default)
         if type(value) is not type(default):
             raise ValueError(f"{key} has the wrong kind")
         return value
 
     def optional(self, key: str, kind: type[_Number]) -> _Number | None:
-        """The value, None where there is none."""
-        value = self._told.get(key)
+        """Return the value of `key`, or None if it is missing or null."""
+        value = self._values.get(key)
         if value is None:
             return None
         if kind is float and type(value) is int:
@@ -48,24 +48,24 @@ class Fields:
         return value
 
     def inner(self, key: str) -> Fields:
-        """The object under a key; an empty one where there is none."""
-        return Fields(self._told.get(key, {}))
+        """Return the nested object under `key`, or an empty one if the key is missing."""
+        return Fields(self._values.get(key, {}))
 
     def each(self, key: str) -> Iterator[Fields]:
-        """The objects of the list under a key."""
-        values = self._told.get(key, [])
+        """Return the objects in the list under `key`."""
+        values = self._values.get(key, [])
         if not isinstance(values, list):
-            raise ValueError(f"{key} has the wrong kind")  # noqa: TRY004  (nonsense from outside is a value)
+            raise ValueError(f"{key} has the wrong kind")  # noqa: TRY004 - invalid input, not a programming error
         return (Fields(value) for value in cast(list[object], values))
 
 
 def text_of(member: Member | None) -> str:
-    """A member by its name, "" for none."""
+    """Return a member's name, or "" for None."""
     return "" if member is None else str(member)
 
 
 def member_of_text(text: str) -> Member:
-    """The member of a name like `s0-1`. Raises ValueError."""
+    """Parse a member name such as `s0-1`. Raises ValueError."""
     match = re.fullmatch(r"s(\d{1,9})-(\d{1,9})", text)
     if match is None:
         raise ValueError("not the name of a member")
@@ -73,52 +73,53 @@ def member_of_text(text: str) -> Member:
 
 
 def member_or_none(text: str) -> Member | None:
-    """The member of a name, None for ""."""
+    """Parse a member name, or return None for "". Raises ValueError."""
     return member_of_text(text) if text else None
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What one member tells the others of itself, also while its server doesn't run; and how that travels as JSON.
+# The status of a member, and its JSON encoding.
 
 
 class Server(StrEnum):
-    """How the member's server is."""
+    """The state of a member's server process."""
 
     DOWN = "down"
-    """No process runs."""
+    """No process is running, or the process is frozen. Only `held` guarantees that none is running."""
     LOADING = "loading"
-    """A process runs, and doesn't serve yet: it reads its dataset, or hasn't answered so far."""
+    """A process is starting, loading its dataset, or has not responded yet."""
     UP = "up"
-    """It answers."""
+    """The server responds to commands."""
 
 
 class Kind(StrEnum):
-    """What a dataset is made of, from the least to the most that is known of it."""
+    """The source of a member's dataset, ordered from the least to the most that is known about it."""
 
     UNKNOWN = "unknown"
-    """In the memory of a server that doesn't tell, or hasn't been asked yet: it may be anything, also the newest."""
+    """The memory of a server that has not responded or was not polled yet. It may hold the newest data."""
 
     NOTHING = "nothing"
-    """Nothing to load, or a replica that never had a whole copy: such a dataset is worth nothing to anybody."""
+    """No data to load, or a replica that never completed a full sync."""
     SNAPSHOT = "snapshot"
-    """What a snapshot holds; everything after it is gone."""
+    """An RDB file. Writes after the save are lost."""
     LOG = "log"
-    """What the append-only log holds. While the log is being synced to disk its server keeps what it has acknowledged
-    for up to two seconds in memory, so that a server that was killed may have had that much more."""
+    """An AOF. It may lack up to two seconds of acknowledged writes, which the server buffers during an fsync."""
     FULL_LOG = "full log"
-    """The log of a server with `appendfsync always`: all that it ever acknowledged."""
+    """An AOF written with `appendfsync always`, which has every acknowledged write."""
     LIVE = "live"
-    """In the memory of a server that is a primary, or has followed one since it started."""
+    """The memory of a server that is a primary, or has synced with one since it started."""
 
 
 @dataclass(frozen=True)
 class Data:
-    """The dataset that a member has, or would have if its server started now.
+    """The dataset that a member has, or would load if its server started now.
 
-    `offset` is its position, in bytes, in the replication stream `replication_id`; None and "" where nobody knows. A
-    log doesn't tell: with that of a primary stands how far copies that kept up had come when its server ended, if its
-    agent saw that one run. `written_at` is when its file was last written to, in seconds of the epoch by the clock of
-    the member's machine; None for what is in memory.
+    Attributes:
+        kind: The source of the data.
+        replication_id: The replication stream, or "" if unknown.
+        offset: The position in that stream in bytes, or None if unknown. An AOF records no offset. For a primary's AOF,
+            this is the offset that in-sync replicas had reached when the server exited, if the agent saw it run.
+        written_at: The file's modification time, in Unix seconds on the member's machine. None for data in memory.
     """
 
     kind: Kind = Kind.NOTHING
@@ -129,7 +130,7 @@ class Data:
 
 @dataclass(frozen=True)
 class Owner:
-    """Another node that owns slots, as the teller's node table has it; `member` is None where its name isn't known."""
+    """A node that owns slots, according to the reporter's node table. `member` is None for an unknown host name."""
 
     node_id: str
     member: Member | None
@@ -139,7 +140,7 @@ class Owner:
 
 @dataclass(frozen=True)
 class Follower:
-    """Another node that is a replica in the teller's shard, as the teller's node table has it."""
+    """Another replica in the reporter's shard, according to the reporter's node table."""
 
     node_id: str
     member: Member | None
@@ -148,27 +149,26 @@ class Follower:
 
 @dataclass(frozen=True)
 class MemberStatus:
-    """What one member tells of itself.
+    """Role, epoch and replication offset that an agent reports to its peers, even while its server is down.
 
-    `held` promises that no server of this member runs, and that none will before this agent permits it: whoever hears
-    it may take over without fear of a second primary. It is true from the moment the server is seen dead until the
-    agent permits a start, whether or not a start was asked for.
+    The cluster fields come from the running server, or from `nodes.conf` while the server is down. The defaults
+    describe a new node, so an agent that cannot read its disk must not report them.
 
-    `node_id` is "" for a member that is no node yet (it has no node table). `role`, `primary_id` ("" for a primary),
-    `slots` and `config_epoch` are its own, from its live server or, while that is down, from the table on its disk; so
-    is `importing`: the slots that are open to it, of which it, or its primary, is sent the keys one by one.
-
-    `synced` is for replicas: whether its link stood, with no full copy under way, when its primary ended. So a link
-    that broke because the primary died leaves it true; one that broke while the primary went on, or may have gone on
-    for all that is known, makes it false. None where nobody looked, as for a server that started while its primary was
-    down. That its own server ends leaves it as it is.
-
-    An agent that can't read its disk while its server is down has no tale to tell: the default is that of a new node.
-
-    `owners` are all other nodes that own slots, and its own primary also where that owns none; `followers` are the
-    other replicas of its own shard; both are out of its node table. `knows_asker` tells whom it answers whether its
-    running server has that node in its table; None where no server runs, or it couldn't be asked just now, or the asker
-    didn't say which node it is.
+    Attributes:
+        held: A guarantee that no server of this member runs or will run until the agent permits it, so a replica can
+            take over without creating a second primary. True from the moment the server is seen down until a start is
+            permitted, whether or not a start was requested.
+        node_id: The cluster node ID, or "" if the member has no node table yet.
+        primary_id: The node ID of the member's primary, or "" for a primary.
+        importing: The slots that are being migrated key by key to this node or its primary.
+        synced: For a replica, whether its link was up, with no full sync in progress, when its primary exited. It stays
+            True if the link broke because the primary died, and becomes False if the primary kept running or may have.
+            None if not observed, as when the server started while its primary was down. The exit of the member's own
+            server does not change it.
+        owners: All other nodes that own slots, and the member's primary even if it owns none.
+        followers: The other replicas in the member's shard.
+        knows_asker: Whether the running server has the requesting node in its node table. None if no server runs, the
+            server could not be polled in time, or the request had no node ID.
     """
 
     member: Member
@@ -189,28 +189,28 @@ class MemberStatus:
 
     @property
     def running(self) -> bool:
-        """Whether a server process runs, loading or serving."""
+        """Return whether a server process is loading or serving."""
         return self.server is not Server.DOWN
 
     @property
     def entrusted(self) -> bool:
-        """Whether there may be keys that only this member's shard has: it owns slots, or is getting its first ones."""
+        """Return whether the shard may hold keys that no other shard has: it owns slots or is importing some."""
         return bool(self.slots or self.importing)
 
     @cached_property
     def claims(self) -> tuple[Owner, ...]:
-        """Everyone who owns slots as this member knows it, itself included."""
+        """Return all slot owners known to this member, including itself."""
         own = (Owner(self.node_id, self.member, self.config_epoch, self.slots),) if self.slots else ()
         return own + self.owners
 
     def encode(self) -> bytes:
-        """The tale as JSON; the same bytes for equal tales."""
+        """Serialize the status as JSON. Equal statuses give equal bytes."""
         return self._encoded
 
     @cached_property
     def _encoded(self) -> bytes:
-        # Made once, for all members that are told it at a time.
-        told: dict[str, object] = {
+        # Cached, because one status is sent to many peers at once.
+        fields: dict[str, object] = {
             "member": str(self.member),
             "server": self.server,
             "held": self.held,
@@ -239,61 +239,61 @@ class MemberStatus:
                 for owner in self.owners
             ],
             "followers": [
-                {"node_id": one.node_id, "member": text_of(one.member), "primary_id": one.primary_id}
-                for one in self.followers
+                {"node_id": follower.node_id, "member": text_of(follower.member), "primary_id": follower.primary_id}
+                for follower in self.followers
             ],
         }
-        return json.dumps(told, sort_keys=True, separators=(",", ":")).encode()
+        return json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()
 
     @classmethod
     def decode(cls, text: bytes) -> MemberStatus:
-        """Read a tale; keys that this version doesn't know are passed over, and missing ones have their defaults.
+        """Parse a status from JSON. Unknown keys are ignored, and missing keys get their defaults.
 
-        Raises ValueError (InvalidSlots for a slot set that is none) for anything that isn't a tale.
+        Raises ValueError if the input is not a valid status (InvalidSlots for a malformed slot set).
         """
-        told = Fields(json.loads(text))
-        data = told.inner("data")
+        fields = Fields(json.loads(text))
+        data = fields.inner("data")
         return cls(
-            member=member_of_text(told.get("member", "")),
-            server=Server(told.get("server", Server.DOWN.value)),
-            held=told.get("held", False),
-            node_id=told.get("node_id", ""),
-            role=Role(told.get("role", Role.PRIMARY.value)),
-            primary_id=told.get("primary_id", ""),
-            slots=SlotSet.parse(told.get("slots", "")),
-            importing=SlotSet.parse(told.get("importing", "")),
-            config_epoch=told.get("config_epoch", 0),
-            current_epoch=told.get("current_epoch", 0),
+            member=member_of_text(fields.get("member", "")),
+            server=Server(fields.get("server", Server.DOWN.value)),
+            held=fields.get("held", False),
+            node_id=fields.get("node_id", ""),
+            role=Role(fields.get("role", Role.PRIMARY.value)),
+            primary_id=fields.get("primary_id", ""),
+            slots=SlotSet.parse(fields.get("slots", "")),
+            importing=SlotSet.parse(fields.get("importing", "")),
+            config_epoch=fields.get("config_epoch", 0),
+            current_epoch=fields.get("current_epoch", 0),
             data=Data(
                 kind=Kind(data.get("kind", Kind.NOTHING.value)),
                 replication_id=data.get("replication_id", ""),
                 offset=data.optional("offset", int),
                 written_at=data.optional("written_at", float),
             ),
-            synced=told.optional("synced", bool),
-            knows_asker=told.optional("knows_asker", bool),
+            synced=fields.optional("synced", bool),
+            knows_asker=fields.optional("knows_asker", bool),
             owners=tuple(
-                _owner(
+                _parse_owner(
                     owner.get("node_id", ""),
                     owner.get("member", ""),
                     owner.get("config_epoch", 0),
                     owner.get("slots", ""),
                 )
-                for owner in told.each("owners")
+                for owner in fields.each("owners")
             ),
             followers=tuple(
                 Follower(
-                    node_id=one.get("node_id", ""),
-                    member=member_or_none(one.get("member", "")),
-                    primary_id=one.get("primary_id", ""),
+                    node_id=follower.get("node_id", ""),
+                    member=member_or_none(follower.get("member", "")),
+                    primary_id=follower.get("primary_id", ""),
                 )
-                for one in told.each("followers")
+                for follower in fields.each("followers")
             ),
         )
 
 
-# All members tell of the same owners in the same words. Of 128 shards each of 127 tells of 127: to read all that anew
-# took longer than a tale counts, so that no start was ever judged in time.
+# All peers report the same owners. With 128 shards, parsing 127 x 127 entries without a cache takes longer than a
+# status stays valid, so the startup gate could never decide in time.
 @lru_cache(maxsize=1 << 9)
-def _owner(node_id: str, member: str, config_epoch: int, slots: str) -> Owner:
+def _parse_owner(node_id: str, member: str, config_epoch: int, slots: str) -> Owner:
     return Owner(node_id, member_or_none(member), config_epoch, SlotSet.parse(slots))

@@ -17,30 +17,36 @@ from valkeyctl.agent.env import Log
 from valkeyctl.dataplane.cluster import parse
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What the own server told last: one frozen record a look.
+# The state of the local server: one immutable record per poll.
 
 FAILOVER_S = 60
-"""How long a failover may take, also where the first try is in vain."""
+"""Seconds that a failover may take, including a failed first attempt."""
 
 
 class Phase(StrEnum):
-    """How the server is, seen over a connection to it."""
+    """The state of the server as observed over a connection."""
 
-    DOWN = "down"  # nobody listens: there is no process, or not yet
-    SILENT = "silent"  # it listens and doesn't answer: frozen, or busy for long
-    REFUSING = "refusing"  # it answers, but not to our password
-    LOADING = "loading"  # it reads its dataset, from disk or from its primary
-    SERVING = "serving"  # it answers everything
+    DOWN = "down"  # The connection is refused: no process is listening.
+    SILENT = "silent"  # The server listens but does not respond: frozen or busy.
+    REFUSING = "refusing"  # The server rejects the agent's password or commands.
+    LOADING = "loading"  # The server is loading its dataset from disk or from its primary.
+    SERVING = "serving"  # The server responds to all commands.
 
 
 @dataclass(frozen=True)
 class ServerState:
-    """One look at the own server.
+    """The result of one poll of the local server.
 
-    `number` grows with every look, `at` and `since` are times of the monotonic clock: when this look began, and since
-    when the phase holds. The answers are those to CLUSTER NODES, CLUSTER INFO and INFO
-    (`dataplane.cluster.parse.OBSERVATION`), in the wire's words; they are empty unless the phase is SERVING. `detail`
-    says in a person's words why it isn't.
+    The raw replies (see `dataplane.cluster.parse.OBSERVATION`) are empty unless the phase is SERVING.
+
+    Attributes:
+        number: A sequence number that increases with every poll.
+        at: The monotonic time at which this poll began.
+        since: The monotonic time at which the current phase began.
+        nodes: The reply to `CLUSTER NODES`.
+        cluster_info: The reply to `CLUSTER INFO`.
+        info: The reply to `INFO`.
+        detail: A human-readable reason why the server is not serving.
     """
 
     number: int
@@ -54,24 +60,24 @@ class ServerState:
 
     @property
     def serving(self) -> bool:
-        """Whether it answered everything."""
+        """Return whether the server answered all commands of the poll."""
         return self.phase is Phase.SERVING
 
     @cached_property
     def facts(self) -> Mapping[str, str]:
-        """The fields of INFO and CLUSTER INFO by their names on the wire; empty unless it is serving."""
-        told = b"\n".join((self.info, self.cluster_info)).decode(errors="replace")
-        pairs = (line.partition(":") for line in told.split("\n"))
+        """Return the fields of `INFO` and `CLUSTER INFO` by name. Empty unless the server is serving."""
+        text = b"\n".join((self.info, self.cluster_info)).decode(errors="replace")
+        pairs = (line.partition(":") for line in text.split("\n"))
         return {name: value.strip() for name, colon, value in pairs if colon}
 
     @property
     def is_replica(self) -> bool:
-        """Whether it calls itself a replica."""
+        """Return whether the server reports the replica role."""
         return self.facts.get("role") == "slave"
 
     @cached_property
     def primary_id(self) -> str:
-        """The node id of the primary that it follows; "" for a primary."""
+        """Return the node ID of the server's primary, or "" for a primary."""
         for line in self.nodes.decode(errors="replace").splitlines():
             words = line.split(" ", 4)
             if len(words) == 5 and "myself" in words[2]:
@@ -80,21 +86,21 @@ class ServerState:
 
     @property
     def link_up(self) -> bool:
-        """Whether it is a replica whose link to its primary is up."""
+        """Return whether the server is a replica whose replication link is up."""
         return self.is_replica and self.facts.get("master_link_status") == "up"
 
     @property
     def may_be_promoted(self) -> bool:
-        """Whether it is a replica that lost its primary a moment ago, and copies nobody: maybe it is the last copy."""
-        # -1: never in sync since this server started; the field is there only while the link is down.
+        """Return whether this replica recently lost its primary and is not syncing. It may hold the last copy."""
+        # The field exists only while the link is down. -1 means that the link has never been up.
         lost_s = int(self.facts.get("master_link_down_since_seconds", "-1"))
         return 0 <= lost_s < FAILOVER_S and self.facts.get("master_sync_in_progress") == "0"
 
     @cached_property
     def misses_primary(self) -> bool:
-        """Whether it is a replica that doesn't hear its primary.
+        """Return whether the server is a replica that cannot reach its primary.
 
-        Where a machine is lost with its primary, the link counts as up for a minute; the node table tells it before.
+        When the primary's machine is lost, the link counts as up for a minute. The node flags show the failure sooner.
         """
         if not self.is_replica or not self.link_up:
             return self.is_replica
@@ -104,11 +110,11 @@ class ServerState:
 
     @cached_property
     def not_ready(self) -> str:
-        """Why it doesn't serve as a member should; "" when it does.
+        """Return why the server is not ready, or "" if it is.
 
-        That is a primary that serves in a cluster in which slots are served, and a replica whose link is up and which
-        is in sync: so a disruption budget counts a shard's copies, not its processes. Its probe also calls a replica
-        ready that `may_be_promoted`.
+        The cluster must serve slots, and a replica must be linked and in sync. A PodDisruptionBudget therefore counts a
+        shard's copies of the data, not its processes. The readiness probe also accepts a replica that
+        `may_be_promoted`.
         """
         if not self.serving:
             return f"the server is {self.phase}{f': {self.detail}' if self.detail else ''}"
@@ -123,13 +129,13 @@ class ServerState:
 
 
 def is_without_its_shard(nodes: bytes, pod: str) -> bool:
-    """Whether a server is still to be made a replica: a primary without slots beside one of its shard that has them.
+    """Return whether the server has yet to become a replica: it is a slotless primary, and its shard has a slot owner.
 
-    `nodes`: its answer to CLUSTER NODES, "" where it is no part of a cluster. `pod`: its Pod's name.
+    `nodes` is the server's reply to `CLUSTER NODES` (empty outside cluster mode), and `pod` is its Pod's name.
     """
     lines = [line.split(" ", 8) for line in nodes.decode(errors="replace").splitlines()]
-    own = next((words for words in lines if len(words) > 7 and "myself" in words[2]), None)
-    if own is None or "master" not in own[2] or len(own) > 8:
+    myself = next((words for words in lines if len(words) > 7 and "myself" in words[2]), None)
+    if myself is None or "master" not in myself[2] or len(myself) > 8:
         return False
     shard = f"{pod.rpartition('-')[0]}-"
     owners = (words for words in lines if len(words) > 8 and "master" in words[2])
@@ -137,29 +143,32 @@ def is_without_its_shard(nodes: bytes, pod: str) -> bool:
 
 
 def is_numbered(name: str, what: str) -> bool:
-    """Whether a field of INFO is one of several of a kind: `db0` of `db`, `slave1` of `slave`."""
+    """Return whether an `INFO` field name is the prefix `what` followed by a number, such as `db0` or `slave1`."""
     return name.startswith(what) and name.removeprefix(what).isdigit()
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The own server, watched over one connection: its end is noticed at once, its state is looked at every second.
+# The poll loop. It keeps one connection open, so it notices the server's exit immediately.
 
 AT_REST_S = 1.0
-"""Between two looks at a server that serves as it should."""
+"""Seconds between polls of a healthy server."""
 IN_MOTION_S = 0.1
-"""Between two looks at one that comes up, or isn't in sync; also between two tries to connect."""
+"""Seconds between polls or connection attempts while the server is starting or not ready."""
 MOTION_S = 30.0
-"""How long that goes on after the last change; then nobody expects one within a second."""
+"""Seconds after the last state change for which the fast poll interval applies."""
 ANSWER_S = 1.0
-"""How long an answer may take before the server counts as silent."""
-LARGE_TABLE = 64 << 10  # bytes; longer node tables are looked at more rarely, so that looking costs the same
+"""Seconds without a reply after which the server counts as SILENT."""
+LARGE_TABLE = 64 << 10  # Bytes. Larger node tables are polled less often, to keep the cost constant.
 
 
 @dataclass(frozen=True)
 class PollQuery:
-    """What a server is asked at each look, and what its answers, of which none is a refusal, make of the state.
+    """The commands of a poll, and the parser of their replies.
 
-    `read` raises MalformedReply for what it doesn't understand. `at_rest_s` is between two looks at one that serves.
+    Attributes:
+        questions: The commands, sent as one pipeline.
+        read: Adds the replies, none of which is an error, to a state. Raises MalformedReply.
+        at_rest_s: Seconds between polls of a healthy server.
     """
 
     questions: tuple[Command, ...]
@@ -167,18 +176,18 @@ class PollQuery:
     at_rest_s: float = AT_REST_S
 
 
-def _of_a_cluster(state: ServerState, replies: Sequence[Reply]) -> ServerState:
+def _read_cluster_replies(state: ServerState, replies: Sequence[Reply]) -> ServerState:
     nodes, cluster_info, info = (text_of(reply) for reply in replies)
     return replace(state, nodes=nodes, cluster_info=cluster_info, info=info)
 
 
-CLUSTER_LOOK = PollQuery(tuple(parse.OBSERVATION), _of_a_cluster)
+CLUSTER_LOOK = PollQuery(tuple(parse.OBSERVATION), _read_cluster_replies)
 
 
 class Watch:
-    """Looks at one server from one thread of its own (`run`); whoever wants to know reads `state` from any.
+    """The monitor of one server. `run` polls in its own thread, and any thread may read `state`.
 
-    `listeners` are called with every look, before anybody else sees it, by the watching thread; they must be quick.
+    The polling thread calls the `listeners` with each new state before it publishes the state, so they must be fast.
     """
 
     def __init__(
@@ -189,38 +198,38 @@ class Watch:
         log: Log,
         look: PollQuery = CLUSTER_LOOK,
     ) -> None:
-        """`passwords` are those that the server may take, tried in order on each connection."""
+        """Create the monitor. `passwords` returns the passwords to try, in order, on each new connection."""
         self._what = look
-        self._where = (address, port)
+        self._address = (address, port)
         self._passwords = passwords
         self._log = log
         now = time.monotonic()
         self._state = ServerState(0, Phase.DOWN, now, now)
         self._changed = threading.Condition()
-        self._over = False
-        self._moved_at = now
-        self._told = ""
-        self._bell, self._ring = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._stopped = False
+        self._changed_at = now
+        self._last_logged = ""
+        self._wakeup_read, self._wakeup_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         self.listeners: list[Callable[[ServerState], None]] = []
 
     @property
     def state(self) -> ServerState:
-        """The last look."""
+        """Return the latest state."""
         return self._state
 
     def wait(self, after: int, timeout_s: float) -> ServerState:
-        """The last look as soon as its number is above `after`, or what it is when the time or the watch is over."""
+        """Return the latest state once its number exceeds `after`, `timeout_s` seconds pass, or the monitor stops."""
         with self._changed:
-            self._changed.wait_for(lambda: self._over or self._state.number > after, timeout_s)
+            self._changed.wait_for(lambda: self._stopped or self._state.number > after, timeout_s)
             return self._state
 
     def poke(self) -> None:
-        """Have the server looked at now."""
-        with suppress(BlockingIOError):  # it is about to look anyway
-            os.write(self._ring, b".")
+        """Request an immediate poll, without waiting for it."""
+        with suppress(BlockingIOError):  # The pipe is full, so a poll is already pending.
+            os.write(self._wakeup_write, b".")
 
     def look_again(self, timeout_s: float) -> ServerState:
-        """A look that begins after this call, or the last one when the time is over."""
+        """Return the state from a poll that begins after this call, or the latest state after `timeout_s` seconds."""
         called_at = time.monotonic()
         self.poke()
         with self._changed:
@@ -228,12 +237,12 @@ class Watch:
             return self._state
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Watch until `stopping` is set; `poke` has it noticed at once."""
+        """Poll until `stopping` is set. Call `poke` after setting it to stop without delay."""
         try:
             self._run(stopping, beat)
         finally:
             with self._changed:
-                self._over = True
+                self._stopped = True
                 self._changed.notify_all()
 
     def _run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
@@ -241,37 +250,37 @@ class Watch:
             beat()
             link = self._connect()
             if link is None:
-                self._rest(None)
+                self._wait_for_next_poll(None)
                 continue
             try:
                 while not stopping.is_set():
                     beat()
-                    self._look(link)
-                    if self._rest(link):
+                    self._poll(link)
+                    if self._wait_for_next_poll(link):
                         break
             except (OSError, MalformedReply) as error:
-                self._broken(error)
+                self._handle_error(error)
             finally:
                 link.close()
 
     def _connect(self) -> Link | None:
-        """A connection that is signed in; None, with the state told, when there is none."""
+        """Return an authenticated connection, or record the failure and return None."""
         try:
-            return connected(*self._where, self._passwords(), ANSWER_S)
+            return connected(*self._address, self._passwords(), ANSWER_S)
         except PermissionError as error:
             self._tell(Phase.REFUSING, detail=str(error))
         except (OSError, MalformedReply) as error:
-            self._broken(error)
+            self._handle_error(error)
         return None
 
-    def _broken(self, error: Exception) -> None:
+    def _handle_error(self, error: Exception) -> None:
         if isinstance(error, TimeoutError):
             self._tell(Phase.SILENT, detail="no answer")
         elif isinstance(error, ConnectionRefusedError):
             self._tell(Phase.DOWN)
-        # Anything else is the end of a connection, which is not yet the end of a server: connecting anew will tell.
+        # Any other error ends only the connection. Reconnecting shows whether the server has exited.
 
-    def _look(self, link: Link) -> None:
+    def _poll(self, link: Link) -> None:
         began_at = time.monotonic()
         replies = link.ask(*self._what.questions)
         errors = [reply for reply in replies if isinstance(reply, ErrorReply)]
@@ -280,39 +289,39 @@ class Watch:
             phase = Phase.LOADING if code == "LOADING" else Phase.SILENT if code == "BUSY" else Phase.REFUSING
             self._tell(phase, detail=errors[0].text)
             return
-        told = self._what.read(replace(self._next(Phase.SERVING), at=began_at), replies)
-        if told.facts.get("loading", "0") != "0" or told.facts.get("async_loading", "0") != "0":
+        state = self._what.read(replace(self._next_state(Phase.SERVING), at=began_at), replies)
+        if state.facts.get("loading", "0") != "0" or state.facts.get("async_loading", "0") != "0":
             self._tell(Phase.LOADING)
         else:
-            self._publish(told)
+            self._publish(state)
 
-    def _rest(self, link: Link | None) -> bool:
-        """Wait until the next look is due, or somebody asks for it; whether the server has hung up meanwhile."""
+    def _wait_for_next_poll(self, link: Link | None) -> bool:
+        """Wait until the next poll is due or requested, and return whether the server closed the connection."""
         now = time.monotonic()
-        moving = now - self._moved_at < MOTION_S
+        recently_changed = now - self._changed_at < MOTION_S
         if self._state.serving and not self._state.not_ready:
             pause_s = self._what.at_rest_s * max(1.0, len(self._state.nodes) / LARGE_TABLE)
         else:
-            pause_s = IN_MOTION_S if moving else AT_REST_S
-        waited = select.select([self._bell, *([link] if link else [])], [], [], pause_s)[0]
-        if self._bell in waited:
-            os.read(self._bell, 4096)
+            pause_s = IN_MOTION_S if recently_changed else AT_REST_S
+        readable = select.select([self._wakeup_read, *([link] if link else [])], [], [], pause_s)[0]
+        if self._wakeup_read in readable:
+            os.read(self._wakeup_read, 4096)
             if not self._state.serving:
-                self._moved_at = now
-        return link in waited
+                self._changed_at = now
+        return link in readable
 
     def _tell(self, phase: Phase, *, detail: str = "") -> None:
-        self._publish(replace(self._next(phase), detail=detail))
+        self._publish(replace(self._next_state(phase), detail=detail))
 
-    def _next(self, phase: Phase) -> ServerState:
+    def _next_state(self, phase: Phase) -> ServerState:
         now, last = time.monotonic(), self._state
         return ServerState(last.number + 1, phase, now, last.since if phase is last.phase else now)
 
     def _publish(self, state: ServerState) -> None:
-        told = _description(state)
-        if told != self._told:
-            self._told, self._moved_at = told, state.at
-            self._log.info("watch", told)
+        description = _description(state)
+        if description != self._last_logged:
+            self._last_logged, self._changed_at = description, state.at
+            self._log.info("watch", description)
         for listener in self.listeners:
             listener(state)
         with self._changed:
@@ -321,14 +330,14 @@ class Watch:
 
 
 def text_of(reply: Reply) -> bytes:
-    """A reply that has to be a text. Raises MalformedReply."""
+    """Return a string reply. Raises MalformedReply for any other type."""
     if not isinstance(reply, bytes):
         raise MalformedReply("a reply of another kind than was asked for")
     return reply
 
 
 def _description(state: ServerState) -> str:
-    """How the server is, in words; equal as long as nothing has changed that a person cares for."""
+    """Describe the state for the log. The text changes only when the phase, role or readiness does."""
     if not state.serving:
         return f"the server is {state.phase}{f': {state.detail}' if state.detail else ''}"
     role = "a replica" if state.is_replica else "a primary"

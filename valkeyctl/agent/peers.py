@@ -23,75 +23,77 @@ if TYPE_CHECKING:
     from valkeyctl.dataplane.tls import Certificates
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Who speaks: agents of one instance know each other by its password, which never goes over the wire.
+# Message signatures. Agents authenticate with a key derived from the instance's password, which is never sent.
 #
-# A Pod of another instance may have got the address of one of ours: what it says isn't signed with our key.
-# An answer is signed together with the question's nonce, so that an old answer is never taken for a new one. A question
-# may well be an old one, sent again by somebody: it is answered, and nothing is ever done only because of it.
+# The signature rejects a Pod of another instance that has reused a member's IP address. A response is signed with the
+# request's nonce, so it cannot be replayed. A request can be replayed, so it is answered but never suffices to trigger
+# an action.
 
 _PURPOSE = b"valkeyctl agents 1"
 
 
 def key_of(password: bytes, namespace: str, instance: str) -> bytes:
-    """The key of an instance's agents. Of no use for anything but the talk between them."""
+    """Derive the instance's signing key, which is valid only for the peer API."""
     return hmac.digest(password, b"\0".join((_PURPOSE, namespace.encode(), instance.encode())), hashlib.sha256)
 
 
 def new_nonce() -> str:
-    """A text that no question had before."""
+    """Return a random nonce for one request."""
     return os.urandom(16).hex()
 
 
 def signature(key: bytes, *, kind: str, sender: str, receiver: str, nonce: str, body: bytes) -> str:
-    """The signature of one message. `kind` is question or answer, so that neither passes for the other."""
-    # No part but the last can hold a line break: what is signed can be read in one way only.
+    """Return the HMAC of a message. `kind` is "question" or "answer", so that neither can pass as the other."""
+    # Only the body can contain a newline, so the signed bytes are unambiguous.
     head = "\n".join((kind, sender, receiver, nonce))
     return hmac.new(key, head.encode() + b"\n" + body, hashlib.sha256).hexdigest()
 
 
 def same(told: str, right: str) -> bool:
-    """Whether two signatures are the same; takes as long for a wrong one as for the right one."""
+    """Compare two signatures in constant time."""
     return hmac.compare_digest(told.encode(), right.encode())
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Tales in envelopes: signed questions and answers between the agents of one instance.
+# Signed requests and responses, each of which carries the sender's status.
 
 PATH = "/peer/tale"
 _FROM, _NONCE, _SIGNATURE = "valkeyctl-from", "valkeyctl-nonce", "valkeyctl-signature"
 _NONCE_LENGTHS = range(16, 65)
-_MOST_KEYS = 8
-"""So many signatures of a letter are looked at."""
+_MAX_SIGNATURES = 8
+"""The maximum number of signatures that are checked per message."""
 
 
 class Spoken(Protocol):
-    """What a member tells of itself."""
+    """A member status that can be sent over the peer API."""
 
     @property
     def member(self) -> Member:
-        """Who tells it."""
+        """Return the member that the status describes."""
         ...
 
     def encode(self) -> bytes:
-        """How it travels."""
+        """Serialize the status."""
         ...
 
 
 Said = TypeVar("Said", bound=Spoken)
 
 
-class NotOurs(Exception):  # noqa: N818  (what it is)
-    """Not signed by an agent of this instance, or not meant for this one."""
+class NotOurs(Exception):  # noqa: N818
+    """An error raised for a message that is invalid, not signed by this instance, or addressed to another member."""
 
 
 @dataclass(frozen=True)
 class PeerApi(Generic[Said]):
-    """Writes and reads them for one agent. `decode` reads what others tell; it raises ValueError for what is no tale.
+    """The signer and verifier of one agent's peer API messages.
 
-    `passwords` are all that this Pod knows of. Letters are signed with each of them: while the instance's is changed,
-    some agents have the new one already, and others only the old one, as those whose server is down. `path` is where
-    such questions are put, and `topic` is signed with them, so that a letter about one thing never passes for one about
-    another.
+    Attributes:
+        passwords: Returns all passwords known to this Pod. A message is signed with each, because during a rotation
+            some agents have the new password while others, such as those whose server is down, have only the old.
+        decode: Parses a peer's status. Raises ValueError if the status is invalid.
+        path: The HTTP path of the requests.
+        topic: A prefix that is included in the signature, so that a message is valid for one endpoint only.
     """
 
     environment: Environment
@@ -101,43 +103,43 @@ class PeerApi(Generic[Said]):
     topic: str = ""
 
     def question(self, to: Member, nonce: str, own: Said) -> http.Request:
-        """Tell `to` the own tale and ask for its one. Raises NotOurs without a password."""
+        """Build a request that sends the local status `own` to the member `to`. Raises NotOurs without a password."""
         body = own.encode()
         signed = self._sign("question", str(self.environment.member), str(to), nonce, body)
         headers = {_FROM: str(self.environment.member), _NONCE: nonce, _SIGNATURE: signed}
         return http.Request("POST", self.path, {"host": self.environment.host_of(to), **headers}, body)
 
     def read_question(self, asked: http.Request) -> tuple[Said, str]:
-        """The asker's tale, and the nonce that the answer is to be signed with. Raises NotOurs.
+        """Verify a request, and return the sender's status and the nonce for the response. Raises NotOurs.
 
-        It may be a letter of old, sent again by somebody: nothing may be done because of it, but to ask back.
+        The request may be a replay. The only action that it may trigger is a request back to the sender.
         """
         nonce = asked.headers.get(_NONCE, "")
         if len(nonce) not in _NONCE_LENGTHS:
             raise NotOurs("no nonce")
         sender = asked.headers.get(_FROM, "")
         self._check("question", sender, str(self.environment.member), nonce, asked)
-        return self._tale(asked.body, sender), nonce
+        return self._decode_status(asked.body, sender), nonce
 
     def answer(self, to: Member, nonce: str, own: Said) -> http.Response:
-        """Answer a question. Raises NotOurs without a password."""
+        """Build the signed response with the local status `own`. Raises NotOurs without a password."""
         body = own.encode()
         signed = self._sign("answer", str(self.environment.member), str(to), nonce, body)
         return http.Response(200, body, {_SIGNATURE: signed, "Content-Type": "application/json"})
 
     def read_answer(self, sender: Member, nonce: str, answered: http.Response) -> Said:
-        """The tale of the member that was asked. Raises NotOurs."""
+        """Verify a response and return the status of `sender`. Raises NotOurs."""
         if answered.status != 200:
             raise NotOurs(f"answered {answered.status}")
         self._check("answer", str(sender), str(self.environment.member), nonce, answered)
-        return self._tale(answered.body, str(sender))
+        return self._decode_status(answered.body, str(sender))
 
     def _keys(self) -> tuple[bytes, ...]:
-        place = self.environment
-        return tuple(key_of(one, place.namespace, place.instance) for one in self.passwords())
+        env = self.environment
+        return tuple(key_of(password, env.namespace, env.instance) for password in self.passwords())
 
     def _signatures(self, kind: str, sender: str, receiver: str, nonce: str, body: bytes) -> list[str]:
-        """One for each key."""
+        """Return one signature per key."""
         kind = self.topic + kind
         return [
             signature(key, kind=kind, sender=sender, receiver=receiver, nonce=nonce, body=body) for key in self._keys()
@@ -150,163 +152,167 @@ class PeerApi(Generic[Said]):
         return " ".join(signatures)
 
     def _check(self, kind: str, sender: str, receiver: str, nonce: str, told: http.Request | http.Response) -> None:
-        signed = told.headers.get(_SIGNATURE, "").split(" ")[:_MOST_KEYS]
-        right = self._signatures(kind, sender, receiver, nonce, told.body)
-        if not any(same(one, other) for one in signed for other in right):
+        signed = told.headers.get(_SIGNATURE, "").split(" ")[:_MAX_SIGNATURES]
+        expected = self._signatures(kind, sender, receiver, nonce, told.body)
+        if not any(same(given, valid) for given in signed for valid in expected):
             raise NotOurs("not signed with this instance's key")
 
-    def _tale(self, body: bytes, sender: str) -> Said:
+    def _decode_status(self, body: bytes, sender: str) -> Said:
         try:
-            tale = self.decode(body)
+            status = self.decode(body)
         except ValueError as error:
             raise NotOurs(f"not a tale: {error}") from error
-        if str(tale.member) != sender:
+        if str(status.member) != sender:
             raise NotOurs("the tale of another member")
-        return tale
+        return status
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# TLS between the members: how an agent makes sure that whom it asks is one of its instance.
+# TLS for the agent's connections to other servers and to Sentinels.
 
 
 def certificates(place: Environment) -> Certificates | None:
-    """Those that are mounted now; None where the servers speak in plaintext. Raises OSError."""
+    """Read the currently mounted certificates, or return None without TLS. Raises OSError."""
     if place.tls is None:
         return None
     from valkeyctl.dataplane.tls import AUTHORITY, CERTIFICATE, KEY, Certificates  # noqa: PLC0415 - only with TLS
 
-    found = read_together(place.tls / name for name in (AUTHORITY, CERTIFICATE, KEY))
-    return Certificates(*(text.decode(errors="replace") for text in found.values()))
+    contents = read_together(place.tls / name for name in (AUTHORITY, CERTIFICATE, KEY))
+    return Certificates(*(text.decode(errors="replace") for text in contents.values()))
 
 
 def secure(place: Environment, host: str = "") -> Secure | None:
-    """For connections to other members, or to the Sentinel called `host`; None where they are in plaintext.
+    """Return the TLS handshake for connections to other members, or to the Sentinel `host`; None without TLS.
 
-    All members have one certificate, which speaks for this one, too: whoever has another is none.
+    All members share one certificate, so a member is verified against this Pod's own host name.
     """
     if place.tls is None:
         return None
 
     def speak(plain: socket.socket) -> socket.socket:
-        from valkeyctl.dataplane.tls import client_context  # noqa: PLC0415 - as above
+        from valkeyctl.dataplane.tls import client_context  # noqa: PLC0415 - only with TLS
 
         mounted = certificates(place)
-        assert mounted is not None  # noqa: S101 - there is such a folder
+        assert mounted is not None  # noqa: S101 - place.tls is set
         return client_context(mounted).wrap_socket(plain, server_hostname=host or place.host)
 
     return speak
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The other members' agents: where they are, and what they tell.
+# The peer API client, and the addresses of the other members.
 
 MISSING_S = 5.0
-"""How long it matters that a member didn't answer, unless it is asked again."""
+"""Seconds for which a member counts as missing after an unanswered request."""
 
 
 class Peers(Generic[Said]):
-    """Asks other members' agents; from any thread."""
+    """A client that queries the agents of the other members. Thread-safe."""
 
     def __init__(
         self, environment: Environment, letters: PeerApi[Said], own_tale: Callable[[], Said], log: Log
     ) -> None:
-        """`own_tale` is what is told to whoever is asked."""
+        """Create the client. `letters` signs the messages, and `own_tale` returns the status sent with each request."""
         self._environment = environment
-        self._letters = letters
-        self._own_tale = own_tale
+        self._peer_api = letters
+        self._local_status = own_tale
         self._log = log
         self._lock = threading.Lock()
         self._known: dict[Member, str] = {}
         self._table: dict[Member, str] = {}
-        self._strangers: dict[Member, str] = {}
+        self._rejected: dict[Member, str] = {}
         self._missing: dict[Member, float] = {}
 
     def addresses(self) -> Mapping[Member, str]:
-        """Where the other members are, as far as is known."""
+        """Return the known IP addresses of the other members."""
         with self._lock:
             return dict(self._known)
 
     def learn(self, addresses: Mapping[Member, str]) -> None:
-        """Take over what the API server told. A member that isn't among them keeps what is known of it."""
+        """Record addresses from the API server. Members that are not listed keep their known address."""
         with self._lock:
-            self._known |= {member: at for member, at in addresses.items() if member != self._environment.member}
+            self._known |= {
+                member: address for member, address in addresses.items() if member != self._environment.member
+            }
 
     def read_table(self, nodes: bytes) -> None:
-        """Take over the addresses in a node table (of the live server, or of its nodes.conf) that are new in it.
+        """Record the addresses that have changed in a node table (`CLUSTER NODES` or `nodes.conf`).
 
-        An address that has stood there before is not newer than what the API server told since.
+        An unchanged entry is ignored, because the API server may have reported a newer address since.
         """
         table = _addresses(nodes, self._environment)
         with self._lock:
-            self._known |= {member: at for member, at in table.items() if self._table.get(member) != at}
+            self._known |= {member: address for member, address in table.items() if self._table.get(member) != address}
             self._table = table
 
     def ask(self, members: Iterable[Member], timeout_s: float) -> Mapping[Member, Said]:
-        """The tales that these members' agents tell now; who doesn't answer in time isn't in it.
+        """Query the members concurrently, and return the statuses that arrive within `timeout_s` seconds.
 
-        All are asked at once. What isn't signed by an agent of this instance counts as no answer: the address may be
-        another Pod's by now.
+        A response without a valid signature is dropped, because the address may now belong to another Pod.
         """
         known, wanted = self.addresses(), frozenset(members) - {self._environment.member}
-        told = self._put(known, [member for member in wanted if member in known], timeout_s)
+        statuses = self._send_requests(known, [member for member in wanted if member in known], timeout_s)
         with self._lock:
             now = time.monotonic()
             self._missing |= dict.fromkeys(wanted, now)
-            for member in told:
+            for member in statuses:
                 self._missing.pop(member, None)
-        return told
+        return statuses
 
     @property
     def missing(self) -> frozenset[Member]:
-        """The members that were asked just now and didn't answer: they may be at other addresses by now."""
+        """Return the members that did not answer a recent request. Their addresses may have changed."""
         oldest = time.monotonic() - MISSING_S
         with self._lock:
             return frozenset(member for member, asked_at in self._missing.items() if asked_at > oldest)
 
-    def _put(self, known: Mapping[Member, str], members: Sequence[Member], timeout_s: float) -> dict[Member, Said]:
+    def _send_requests(
+        self, known: Mapping[Member, str], members: Sequence[Member], timeout_s: float
+    ) -> dict[Member, Said]:
         if not members:
             return {}
-        own, nonce, port = self._own_tale(), new_nonce(), self._environment.agent_port
-        told: dict[Member, Said] = {}
+        status, nonce, port = self._local_status(), new_nonce(), self._environment.agent_port
+        statuses: dict[Member, Said] = {}
         try:
-            questions = {one: ((known[one], port), self._letters.question(one, nonce, own)) for one in members}
+            requests = {peer: ((known[peer], port), self._peer_api.question(peer, nonce, status)) for peer in members}
         except NotOurs as error:
             self._log.warning("peers", str(error))
-            return told
-        for member, answer in http.send_all(questions, timeout_s).items():
+            return statuses
+        for member, response in http.send_all(requests, timeout_s).items():
             try:
-                told[member] = self._letters.read_answer(member, nonce, answer)
+                statuses[member] = self._peer_api.read_answer(member, nonce, response)
             except NotOurs as error:
-                self._stranger(member, known[member], str(error))
-        return told
+                self._log_rejected(member, known[member], str(error))
+        return statuses
 
-    def _stranger(self, member: Member, address: str, why: str) -> None:
-        """Say once for each address that somebody else answers there."""
+    def _log_rejected(self, member: Member, address: str, why: str) -> None:
+        """Log an invalid response, once per member and address."""
         with self._lock:
-            new = self._strangers.get(member) != address
-            self._strangers[member] = address
+            new = self._rejected.get(member) != address
+            self._rejected[member] = address
         if new:
             self._log.warning("peers", f"{member} isn't at {address} any more, or has another password: {why}")
 
 
 def _addresses(nodes: bytes, environment: Environment) -> dict[Member, str]:
-    """Member → address, out of lines that begin with `<id> <ip>:<port>@<bus>,<host>[,…] <flags>`."""
-    found: dict[Member, str] = {}
+    """Map members to addresses, from lines that begin with `<id> <ip>:<port>@<bus>,<host>[,…] <flags>`."""
+    addresses: dict[Member, str] = {}
     for line in nodes.decode(errors="replace").splitlines():
         words = line.split(" ", 3)
         if len(words) < 4 or "@" not in words[1] or "noaddr" in words[2] or "myself" in words[2]:
             continue
-        where, *names = words[1].split(",")
+        host_port, *names = words[1].split(",")
         member = environment.member_named(names[0]) if names else None
-        address = where.rpartition(":")[0]
+        address = host_port.rpartition(":")[0]
         if member is not None and _is_address(address) and member != environment.member:
-            found[member] = address
-    return found
+            addresses[member] = address
+    return addresses
 
 
 def _is_address(text: str) -> bool:
-    """Whether it is one. Servers of 8.1 announce whatever somebody has set, and a name that can't be found would
-    end this agent, time and again.
+    """Return whether `text` is an IP address.
+
+    Valkey 8.1 announces any configured string, and an unresolvable name would crash the agent repeatedly.
     """
     try:
         socket.inet_pton(socket.AF_INET6 if ":" in text else socket.AF_INET, text)
@@ -316,13 +322,13 @@ def _is_address(text: str) -> bool:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What members told a moment ago that don't answer now, while their servers load.
+# The last status of peers that stop responding while their servers are loading.
 #
-# That takes up to an hour, in which their agents are asked several times a second. Once there is no answer: an agent is
-# busy, or starts again. Who has older data mustn't take that for leave to go on without the newer.
+# Loading can take an hour, with several requests per second, so some request will go unanswered because an agent is
+# busy or restarting. A member with older data must not take that as permission to start without the newer data.
 
 SILENT_S = 15.0
-"""How long the last word of such a member counts. By then an agent that has ended is back."""
+"""Seconds for which a loading peer's last status stays valid. An agent restarts within that time."""
 
 
 Told = TypeVar("Told")
@@ -331,29 +337,30 @@ Told = TypeVar("Told")
 class _StatusSource(Protocol):
     @property
     def server(self) -> Server:
-        """How its server is."""
+        """Return the state of the member's server."""
         ...
 
 
 def loads(tale: _StatusSource) -> bool:
-    """Whether the server of who tells it reads its dataset, or is about to."""
+    """Return whether the member's server is loading its dataset, or is about to."""
     return tale.server is Server.LOADING
 
 
 class RecentStatusCache(Generic[Told]):
-    """Remembers what one part of an agent was told. For one thread."""
+    """A cache of the last status of each loading peer. Not thread-safe."""
 
     def __init__(self, loading: Callable[[Told], bool], now: Callable[[], float] = time.monotonic) -> None:
-        """Nothing was told yet. `loading`: whether that is told of a server."""
+        """Create an empty cache. `loading` returns whether a status describes a loading server."""
         self._is_loading = loading
         self._now = now
         self._loading: dict[Member, tuple[float, Told]] = {}
 
     def added_to(self, told: Mapping[Member, Told]) -> Mapping[Member, Told]:
-        """What is told now, with the last word of those who are silent and were loading. To be called with all that is
-        told.
+        """Return the statuses in `told`, plus the cached status of each loading peer that did not respond.
+
+        Also updates the cache, so call it with the result of every query.
         """
         now = self._now()
-        silent = {m: one for m, one in self._loading.items() if m not in told and now - one[0] <= SILENT_S}
-        self._loading = {**silent, **{m: (now, tale) for m, tale in told.items() if self._is_loading(tale)}}
-        return {**{member: tale for member, (_, tale) in silent.items()}, **told}
+        silent = {m: entry for m, entry in self._loading.items() if m not in told and now - entry[0] <= SILENT_S}
+        self._loading = {**silent, **{m: (now, status) for m, status in told.items() if self._is_loading(status)}}
+        return {**{member: status for member, (_, status) in silent.items()}, **told}

@@ -25,37 +25,37 @@ if TYPE_CHECKING:
     from valkeyctl.kube.client import Api, Object
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Whether a server was told not to take over from its primary: so are all members of an instance that is being paused.
+# The no-failover setting, which is enabled on all members while an instance is being paused.
 #
-# `cluster-replica-no-failover` keeps a server from asking for an election by itself. It doesn't keep it from obeying
-# CLUSTER FAILOVER, so whoever is about to send that asks here first.
+# `cluster-replica-no-failover` only prevents automatic elections. The server still obeys `CLUSTER FAILOVER`, so callers
+# must check the setting before they send that command.
 
 SETTING = "cluster-replica-no-failover"
 
 
 def must_not_take_over(link: Link) -> bool:
-    """Whether the server at the other end is told so; an answer that isn't understood is no. Raises as `Link.ask`."""
+    """Return whether the server has the setting enabled; False for an unexpected reply. Raises as `Link.ask`."""
     reply = link.ask(("CONFIG", "GET", SETTING))[0]
     return isinstance(reply, list) and reply[1:] == [b"yes"]
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Handing the shard over before the server stops: for servers before 9.0, which don't do it themselves on SIGTERM.
+# Switchover before shutdown, for servers before 9.0, which do not do it themselves on SIGTERM.
 #
-# The server container's preStop hook asks through a `Door`, and goes on when it is answered, whatever became of it.
+# The server container's preStop hook sends a request over an `IpcChannel`, and returns on any answer.
 
 WITHIN_S = 10.0
-"""Then the server stops as it is: its replicas elect one of themselves after the node timeout."""
+"""Seconds allowed for the switchover. The server then stops anyway, and failover follows after the node timeout."""
 TRY_S = 5.5
-"""How long one replica has; the server gives up a failover that it was asked for after five seconds."""
+"""Seconds allowed per replica. The server abandons a manual failover after five seconds."""
 SWITCHOVER_POLL_S = 0.05
-_TAKE_OVER = ("CLUSTER", "FAILOVER")
+_FAILOVER_COMMAND = ("CLUSTER", "FAILOVER")
 _REPLICA = re.compile(r"slave\d+")
 
 
 @dataclass(frozen=True)
 class Copy:
-    """A replica, as its primary sees it. `offset` in bytes of the replication stream."""
+    """A replica as listed by its primary. `offset` is its replication offset in bytes."""
 
     address: str
     port: int
@@ -63,22 +63,22 @@ class Copy:
 
 
 def copies(state: ServerState) -> list[Copy]:
-    """The replicas that are in sync with the own server, the one that has most first."""
+    """Return the online replicas of the local server, highest offset first."""
     return sorted(_online(state), key=lambda copy: copy.offset, reverse=True)
 
 
 def _online(state: ServerState) -> Iterator[Copy]:
-    """Read lines like `slave0:ip=10.1.2.3,port=6379,state=online,offset=14,lag=0`."""
+    """Parse `INFO` lines such as `slave0:ip=10.1.2.3,port=6379,state=online,offset=14,lag=0`."""
     for name, value in state.facts.items():
         if _REPLICA.fullmatch(name):
             pairs = (part.partition("=") for part in value.split(","))
-            told = {key: what for key, _, what in pairs}
-            if told.get("state") == "online" and told.get("ip"):
-                yield Copy(told["ip"], int(told.get("port", "0")), int(told.get("offset", "0")))
+            fields = {key: field_value for key, _, field_value in pairs}
+            if fields.get("state") == "online" and fields.get("ip"):
+                yield Copy(fields["ip"], int(fields.get("port", "0")), int(fields.get("offset", "0")))
 
 
 class Switchover:
-    """The thread that answers the hook."""
+    """The handler of preStop requests on a cluster member."""
 
     def __init__(
         self,
@@ -88,29 +88,33 @@ class Switchover:
         log: Log,
         wait: Callable[[Callable[[], None]], None],
     ) -> None:
-        """`connect` gives a signed-in connection to a server by its address, or raises OSError. `wait` is that of
-        `LastCopy`.
+        """Create the handler.
+
+        Args:
+            door: The channel on which the hook sends its request.
+            connect: Returns an authenticated connection to an address and port, or raises OSError.
+            wait: `LastCopy.wait`, which is called before the switchover.
         """
-        self._door = door
+        self._channel = door
         self._watch = watch
         self._connect = connect
         self._log = log
         self._wait = wait
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Answer until `stopping` is set."""
+        """Handle requests until `stopping` is set."""
         while not stopping.is_set():
             beat()
-            token = self._door.asked()
+            token = self._channel.asked()
             if token:
-                self._wait(self._door.still(beat))
-                became = self._hand_over()
-                self._log.info("handover", became)
-                self._door.answer(token, became)
-            self._door.wait(1.0)
+                self._wait(self._channel.still(beat))
+                outcome = self._switch_over()
+                self._log.info("handover", outcome)
+                self._channel.answer(token, outcome)
+            self._channel.wait(1.0)
 
-    def _hand_over(self) -> str:
-        """Make a replica the primary; what became of it, for people."""
+    def _switch_over(self) -> str:
+        """Switch over to the best replica that accepts, and return a human-readable outcome."""
         deadline = time.monotonic() + WITHIN_S
         tried: set[tuple[str, int]] = set()
         while (state := self._watch.look_again(1.0)).serving:
@@ -124,17 +128,17 @@ class Switchover:
         return f"the server is {state.phase}"
 
     def _ask(self, replica: Copy, deadline: float) -> None:
-        """Ask one replica to take over, and wait until it has, or won't in time."""
+        """Send `CLUSTER FAILOVER` to one replica, and wait until the switchover completes or `deadline` passes."""
         try:
             with self._connect(replica.address, replica.port) as link:
                 if must_not_take_over(link):
                     self._log.info("handover", f"{replica.address} is told to take over from nobody, as for a pause")
                     return
-                reply = link.ask(_TAKE_OVER)[0]
+                reply = link.ask(_FAILOVER_COMMAND)[0]
                 if isinstance(reply, ErrorReply):
                     self._log.warning("handover", f"{replica.address} refuses: {reply.text}")
                     return
-                see_through(self._is_over, lambda: link.ask(_TAKE_OVER))
+                see_through(self._is_over, lambda: link.ask(_FAILOVER_COMMAND))
         except (OSError, MalformedReply) as error:
             self._log.warning("handover", f"{replica.address} can't be asked: {error}")
             return
@@ -147,29 +151,31 @@ class Switchover:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# A Pod is to go whose server is a primary without a replica in sync: its data would go with it.
+# Protection of the last copy: deleting a primary's Pod without an in-sync replica could lose its data.
 #
-# The server goes on serving until its container's preStop hook has ended. That time is used to wait for a replica that
-# is on its way, as while Pods are replaced. Nobody waits where none will come: at the end of an instance, in a pause,
-# or where one member is all there is.
+# The server keeps serving until its preStop hook returns. The hook uses that time to wait for a replica that is
+# starting, as in a rolling update. It does not wait if no replica will come: when the instance is being deleted or
+# paused, or has a single member per shard.
 
 MOST_S = 40.0
 RESERVE_S = 20.0
-"""What is left of a Pod's grace period for the handover itself, and for the server to end."""
+"""Seconds of the Pod's grace period that are reserved for the switchover and the server's shutdown."""
 LAST_COPY_POLL_S = 0.25
 ASK_S = 1.0
-"""Between two questions to the API server, and how long it has for an answer."""
+"""Seconds between queries to the API server, and the timeout of each request."""
 SILENT_S = 5.0
-"""How long it may be silent at first and still be taken for a primary; one that hangs for good is to end."""
+"""Seconds to wait initially for an unresponsive server, which may be a primary. A hung server must be let go."""
 SOURCE = "handover"
 
 
 @dataclass(frozen=True)
 class Outlook:
-    """What Kubernetes is about to do with a shard, one Pod of which is to go.
+    """The expected state of a shard in which one Pod is terminating.
 
-    `wait_s`: how long that Pod may wait, in seconds. `coming`: whether another member is there, or will be. `staying`:
-    the addresses and names of those that are there, and aren't to go too; None where that isn't known.
+    Attributes:
+        wait_s: Seconds for which that Pod may wait.
+        coming: Whether another member exists or will be created.
+        staying: The addresses and host names of the members that exist and are not terminating, or None if unknown.
     """
 
     wait_s: float
@@ -177,15 +183,15 @@ class Outlook:
     staying: frozenset[str] | None
 
     def saves(self, state: ServerState) -> bool:
-        """Whether a replica in sync with the server that told `state` outlives it."""
-        # One that was just sent everything counts as online, and tells how far it is once it has read that.
-        has_it = (copy for copy in copies(state) if copy.offset or state.facts.get("master_repl_offset") == "0")
-        return any(self.staying is None or copy.address in self.staying for copy in has_it)
+        """Return whether the primary described by `state` has an in-sync replica that will outlive it."""
+        # A replica is listed as online once the RDB is sent, but reports an offset only after loading it.
+        loaded = (copy for copy in copies(state) if copy.offset or state.facts.get("master_repl_offset") == "0")
+        return any(self.staying is None or copy.address in self.staying for copy in loaded)
 
 
 NOBODY = Outlook(0.0, coming=False, staying=frozenset())
 UNKNOWN = Outlook(5.0, coming=True, staying=None)
-"""Until the API server has told something."""
+"""The assumption until the API server has responded."""
 
 
 def _has_keys(state: ServerState) -> bool:
@@ -193,60 +199,63 @@ def _has_keys(state: ServerState) -> bool:
 
 
 class LastCopy:
-    """Has the own server's end wait, where that saves its data. From any thread."""
+    """A guard that delays the local server's shutdown while it holds the only copy of the data. Thread-safe."""
 
     def __init__(
         self, environment: Environment, look: Callable[[float], ServerState], api: Callable[[], Api], log: Log
     ) -> None:
-        """`look` as `Watch.look_again`; `api` gives the connection to the API server, or raises KubeError."""
+        """Create the guard. `look` is `Watch.look_again`; `api` returns the API client or raises KubeError."""
         self._environment = environment
-        self._look = look
+        self._poll = look
         self._api = api
         self._log = log
 
     def wait(self, beat: Callable[[], None] = lambda: None) -> None:
-        """Return when a replica that stays is in sync, when none will be in time, or when the server is no primary.
+        """Block until a surviving replica is in sync, none can be in time, or the server is not a primary with keys.
 
-        `beat` is called a few times a second. Never raises.
+        Calls `beat` while it waits. Never raises.
         """
-        since, outlook, asked_at, marked = time.monotonic(), UNKNOWN, float("-inf"), False
-        state = self._look(ASK_S)
+        since, outlook, queried_at, annotated = time.monotonic(), UNKNOWN, float("-inf"), False
+        state = self._poll(ASK_S)
         while state.phase is Phase.SILENT and time.monotonic() - since < SILENT_S:
             beat()
-            state = self._look(ASK_S)
+            state = self._poll(ASK_S)
         while state.serving and not state.is_replica and _has_keys(state):
             beat()
             now = time.monotonic()
-            if now - asked_at >= ASK_S:
-                outlook, asked_at = self._ask(outlook), now
+            if now - queried_at >= ASK_S:
+                outlook, queried_at = self._ask(outlook), now
             if not outlook.coming or outlook.saves(state):
                 break
             if now - since >= outlook.wait_s:
                 self._log.warning(SOURCE, "there is no more time to wait for a replica")
                 break
             self._log.info(SOURCE, "no replica that stays is in sync: the server goes on until one is")
-            marked = marked or (outlook is not UNKNOWN and self._mark("until a replica has its data"))
+            annotated = annotated or (outlook is not UNKNOWN and self._annotate_pod("until a replica has its data"))
             time.sleep(LAST_COPY_POLL_S)
-            # Silent for a moment, as when it forks to copy everything to its replica, it is no less the primary.
-            seen = self._look(ASK_S)
-            state = state if seen.phase is Phase.SILENT else seen
-        if marked:
-            self._mark(None)
+            # A primary may be briefly unresponsive, as when it forks for a full sync. Keep its last state.
+            latest = self._poll(ASK_S)
+            state = state if latest.phase is Phase.SILENT else latest
+        if annotated:
+            self._annotate_pod(None)
 
     def answer(self, asked: http.Request) -> http.Response:
-        """The same, for the kubelet: it asks by GET before it ends a server that hands over by itself."""
+        """Run `wait` for the HTTP preStop hook, which the kubelet calls for servers that switch over on SIGTERM."""
         if asked.method != "GET":
             return http.Response(405, b"ask by GET\n", {"Allow": "GET"})
         self.wait()
         return http.Response(200, b"the server may end\n")
 
-    def _mark(self, text: str | None) -> bool:
-        """Say at the own Pod that its server serves on, or (None) no more: else no replica would be led there."""
-        from valkeyctl.kube.client import path_of  # noqa: PLC0415 - as below
+    def _annotate_pod(self, text: str | None) -> bool:
+        """Annotate the Pod as still serving, or remove the annotation if `text` is None. Return whether that worked.
 
-        place = self._environment
+        Without the annotation, no replica would be attached to a terminating Pod.
+        """
+        from valkeyctl.kube.client import path_of  # noqa: PLC0415 - slow import
+
+        env = self._environment
         try:
-            path = path_of("v1", "pods", place.namespace, place.pod)
+            path = path_of("v1", "pods", env.namespace, env.pod)
             self._api().hasty(ASK_S).merge(path, {"metadata": {"annotations": {SERVES_ON_ANNOTATION: text}}})
         except ValkeyctlError as error:
             self._log.warning(SOURCE, f"this Pod can't be marked: {error}")
@@ -254,37 +263,37 @@ class LastCopy:
         return True
 
     def _ask(self, known: Outlook) -> Outlook:
-        """What the API server tells; what was known before where it tells nothing."""
-        from valkeyctl.kube.client import path_of, terminating  # noqa: PLC0415 - heavy, and seldom needed
+        """Query the API server for the shard's outlook. Return `known` if the API server is unavailable."""
+        from valkeyctl.kube.client import path_of, terminating  # noqa: PLC0415 - slow import, rarely needed
 
-        place = self._environment
-        shard, namespace = place.member.shard, place.namespace
+        env = self._environment
+        shard, namespace = env.member.shard, env.namespace
 
         def pod(member: Member) -> Object | None:
-            return api.find(path_of("v1", "pods", namespace, pod_name(place.instance, member)))
+            return api.find(path_of("v1", "pods", namespace, pod_name(env.instance, member)))
 
         try:
             api = self._api().hasty(ASK_S)
-            own = pod(place.member)
-            if own is None or not terminating(own):
-                # A container that is started anew in its Pod has its reasons: a server that hangs, above all.
+            own_pod = pod(env.member)
+            if own_pod is None or not terminating(own_pod):
+                # Only the container is being restarted, usually because the server hangs. Do not delay that.
                 return NOBODY
-            workload = api.find(path_of("apps/v1", "statefulsets", namespace, workload_name(place.instance, shard)))
+            workload = api.find(path_of("apps/v1", "statefulsets", namespace, workload_name(env.instance, shard)))
             if workload is None or terminating(workload):
                 return NOBODY
             declared = (Member(shard, ordinal) for ordinal in range(int(workload["spec"].get("replicas", 0))))
             others: dict[Member, Object | None] = {}
             for member in declared:
-                with suppress(ApiForbidden):  # an `up` is taking it out, with the right to read it
-                    if member != place.member:
+                with suppress(ApiForbidden):  # A scale-in has already revoked access to this Pod.
+                    if member != env.member:
                         others[member] = pod(member)
         except ApiForbidden:
-            # Its rights go with the instance, or with its shard.
+            # The RBAC rules are deleted with the instance or the shard.
             return NOBODY
         except ValkeyctlError as error:
             self._log.warning(SOURCE, f"it isn't known whether a replica is on its way: {error}")
             return known
-        grace_s = float(own["metadata"].get("deletionGracePeriodSeconds", 0))
-        staying = {member: one for member, one in others.items() if one is not None and not terminating(one)}
-        names = {place.host_of(member) for member in staying} | {one["status"].get("podIP") for one in staying.values()}
+        grace_s = float(own_pod["metadata"].get("deletionGracePeriodSeconds", 0))
+        staying = {member: peer for member, peer in others.items() if peer is not None and not terminating(peer)}
+        names = {env.host_of(member) for member in staying} | {peer["status"].get("podIP") for peer in staying.values()}
         return Outlook(min(MOST_S, grace_s - RESERVE_S), bool(others), frozenset(names))

@@ -16,38 +16,39 @@ from valkeyctl.agent.monitor import ServerState
 from valkeyctl.dataplane.model import Member
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Waiting to be asked to end: for the agent's first thread, which alone runs what Python does at a signal.
+# Shutdown signals.
 #
-# The kernel gives a process's signal to any of its threads. One that isn't the first only makes a note of it, which the
-# first reads when it next does something: asleep on a lock it never would. So it sleeps on a pipe, into which Python
-# writes whoever was interrupted. Nor may it sleep on the event that is set at a signal, whose lock it would then hold.
+# The kernel delivers a signal to any thread, but Python runs handlers only in the main thread, which would not wake up
+# while blocked on a lock. So the main thread waits on the wakeup pipe, which Python writes from whichever thread was
+# interrupted. It must not wait on the `stopping` event either: the handler sets that event, and could deadlock on the
+# event's lock.
 
 
 class ShutdownSignal:
-    """Sets `stopping` at SIGTERM and SIGINT. To be made by the first thread, once."""
+    """A handler that sets `stopping` on SIGTERM and SIGINT. Create it once, in the main thread."""
 
     def __init__(self, stopping: threading.Event) -> None:
         self._stopping = stopping
-        self._bell, ring = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-        signal.set_wakeup_fd(ring, warn_on_full_buffer=False)
+        self._wakeup_fd, write_fd = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        signal.set_wakeup_fd(write_fd, warn_on_full_buffer=False)
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda _number, _frame: stopping.set())
 
     def wait(self, timeout_s: float) -> bool:
-        """Whether the agent is to end; after `timeout_s` at the latest, and at once when a signal comes."""
-        if not self._stopping.is_set() and select.select([self._bell], [], [], timeout_s)[0]:
-            os.read(self._bell, 4096)
+        """Wait up to `timeout_s` seconds for a signal, and return whether the agent should exit."""
+        if not self._stopping.is_set() and select.select([self._wakeup_fd], [], [], timeout_s)[0]:
+            os.read(self._wakeup_fd, 4096)
         return self._stopping.is_set()
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The agent's threads: one that fails ends the process, one that hangs is found by the kubelet.
+# Thread supervision. A failed thread ends the process, and a hung thread fails the liveness probe.
 
 Beat = Callable[[], None]
 
 
 class Threads:
-    """Starts threads, and keeps when each was last heard of."""
+    """The agent's threads, with the time of each one's last heartbeat."""
 
     def __init__(self, log: Log) -> None:
         self.stopping = threading.Event()
@@ -58,7 +59,7 @@ class Threads:
         self._beats: dict[str, float] = {}
 
     def start(self, name: str, limit_s: float, run: Callable[[Beat], None]) -> None:
-        """Run `run(beat)` in a thread; it has to call `beat` at least every `limit_s` seconds, from when it starts."""
+        """Run `run(beat)` in a new thread, which must call `beat` at least every `limit_s` seconds."""
         self._limits[name] = limit_s
         self.beat(name)
         thread = threading.Thread(target=self._run, args=(name, run), name=name, daemon=True)
@@ -66,17 +67,17 @@ class Threads:
         thread.start()
 
     def beat(self, name: str) -> None:
-        """A thread tells that it goes on."""
+        """Record a heartbeat of the named thread."""
         self._beats[name] = time.monotonic()
 
     def alive(self) -> tuple[bool, str]:
-        """Whether all go on, and who doesn't."""
+        """Return whether all heartbeats are on time, and a message that names the late threads."""
         now = time.monotonic()
         late = [name for name, limit_s in self._limits.items() if now - self._beats[name] > limit_s]
         return not late, f"no sign of life from: {', '.join(late)}" if late else "all parts go on"
 
     def end(self, name: str, within_s: float) -> None:
-        """Wait for one to end, for `within_s` at most; `stopping` has to be set. Also right where it never began."""
+        """Join a thread, if it was started, for at most `within_s` seconds. Set `stopping` first."""
         thread = self._threads.get(name)
         if thread is not None:
             thread.join(within_s)
@@ -87,14 +88,14 @@ class Threads:
             if self.stopping.is_set():
                 return
             self._log.error("agent", f"{name} ended by itself")
-        except BaseException as error:  # noqa: BLE001 - whatever it was, the process ends and is started again
-            self._log.error("agent", f"{name} failed: {type(error).__name__}: {error}", at=_place(error))
+        except BaseException as error:  # noqa: BLE001 - any failure ends the process, which is then restarted
+            self._log.error("agent", f"{name} failed: {type(error).__name__}: {error}", at=_raise_location(error))
         self.failed = True
         self.stopping.set()
 
 
-def _place(error: BaseException) -> str:
-    """Where it was raised: file, line, function. The module `traceback` would be imported for this alone."""
+def _raise_location(error: BaseException) -> str:
+    """Return the file, line and function that raised `error`, without importing `traceback`."""
     trace = error.__traceback__
     while trace is not None and trace.tb_next is not None:
         trace = trace.tb_next
@@ -105,51 +106,53 @@ def _place(error: BaseException) -> str:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What the parts of the agent share: the leader and the settings are given one of these.
+# The context that is passed to the reconcile loop and the config sync.
 
 
 class Server(Protocol):
-    """The own server, watched; `watch.Watch` is one."""
+    """The monitor of the local server, implemented by `monitor.Watch`."""
 
     @property
     def state(self) -> ServerState:
-        """The last look. About one second old at most while the server serves."""
+        """Return the latest state. While the server is serving, it is at most about one second old."""
         ...
 
     def wait(self, after: int, timeout_s: float) -> ServerState:
-        """The last look as soon as its number is above `after`, or whatever it is when the time is over."""
+        """Return the latest state once its number exceeds `after`, or after `timeout_s` seconds."""
         ...
 
     def poke(self) -> None:
-        """Have it looked at now. Returns at once."""
+        """Request an immediate poll, without waiting for it."""
         ...
 
 
 class Peers(Protocol):
-    """The other members' agents; `peers.Peers` is one."""
+    """The addresses of the other members' agents, implemented by `peers.Peers`."""
 
     def addresses(self) -> Mapping[Member, str]:
-        """Where the other members are, as far as is known: by the API server, else by the own server's node table."""
+        """Return the known IP addresses of the other members, from the API server or the local node table."""
         ...
 
     def learn(self, addresses: Mapping[Member, str]) -> None:
-        """Take over addresses that the API server told. A member that isn't among them keeps what is known of it."""
+        """Record addresses from the API server. Members that are not listed keep their known address."""
         ...
 
     @property
     def missing(self) -> frozenset[Member]:
-        """The members that were asked just now and didn't answer: they may be at other addresses by now."""
+        """Return the members that did not answer a recent request. Their addresses may have changed."""
         ...
 
 
 @dataclass(frozen=True)
 class Runtime:
-    """One agent, as its leader and its settings see it.
+    """The context that an agent passes to its reconcile loop and config sync.
 
-    `password` reads what the server takes now (bytes, never to be logged). `stopping` is set when the process is asked
-    to end: a part then returns from its `run` within two seconds. `beat(part)` is to be called at least every 60 s by a
-    part's thread, so that a part that hangs is found. A part that raises ends the process, and the kubelet starts it
-    again.
+    If a part raises an exception, the process exits and the kubelet restarts it.
+
+    Attributes:
+        stopping: Set when the process should exit. A part must then return from `run` within two seconds.
+        password: Returns the password that the server currently accepts. Never log it.
+        beat: Records a heartbeat by thread name. A part must call it at least every 60 seconds.
     """
 
     environment: Environment
@@ -162,8 +165,8 @@ class Runtime:
 
 
 class Part(Protocol):
-    """What main starts in a thread of its own once the server runs, made with a Runtime: Leader, ConfigSync."""
+    """A component that runs in its own thread and is created from a `Runtime`: `Leader` or `ConfigSync`."""
 
     def run(self) -> None:
-        """Work until `stopping` is set."""
+        """Run until `stopping` is set."""
         ...

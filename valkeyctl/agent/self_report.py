@@ -31,185 +31,190 @@ from valkeyctl.dataplane.slots import SlotSet
 from valkeyctl.dataplane.view import NodeView, Role
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What a stopped server of this Pod left, and what the next one will be started with: the agent's view of its files.
+# The files that the last server left, and those that the next server will start with.
 
 
 class StoppedServerFiles:
-    """Reads the files anew on every call; from any thread."""
+    """A reader of the server's data and configuration files. Thread-safe; every call reads the files again."""
 
     def __init__(self, environment: Environment) -> None:
         self._environment = environment
-        self._kept = AppliedConfig(environment.run)
+        self._applied = AppliedConfig(environment.run)
 
     def tale(self) -> MemberStatus:
-        """The tale of this member while its server is down. Raises `disk.Unreadable` and OSError."""
-        place = self._environment
-        log, always = self._loading()
-        return read_disk(place.data, place.member, place.member_named, appendonly=log, always=always)
+        """Return this member's status from its data directory. Raises `datadir.Unreadable` or OSError."""
+        env = self._environment
+        aof, always = self._aof_mode()
+        return read_disk(env.data, env.member, env.member_named, appendonly=aof, always=always)
 
     def data(self) -> Data:
-        """What the server of a dataset's member would load. Raises OSError."""
-        log, always = self._loading()
-        return read_data(self._environment.data, appendonly=log, always=always)
+        """Return the data that the server of a replication group would load. Raises OSError."""
+        aof, always = self._aof_mode()
+        return read_data(self._environment.data, appendonly=aof, always=always)
 
     def snapshots(self) -> bool:
-        """Whether the server is told to take snapshots by itself, and so to refuse writes once one failed."""
+        """Return whether the server saves RDB files automatically and refuses writes after a failed save."""
         try:
             settings = self._settings()
         except OSError:
             return False
-        goes_on = directive("stop-writes-on-bgsave-error", "no")
-        return saves(*settings) and not any(goes_on in text.splitlines() for text in settings)
+        ignore_errors = directive("stop-writes-on-bgsave-error", "no")
+        return saves(*settings) and not any(ignore_errors in text.splitlines() for text in settings)
 
     def wants_other_file(self, *, log: bool) -> bool:
-        """Whether a server that writes a log, or none, is told otherwise: it loaded the newer file (ADR 0012)."""
+        """Return whether the server's AOF state, `log`, differs from the configured `appendonly`.
+
+        That happens when the server was started with the newer of the AOF and the RDB file (ADR 0012).
+        """
         try:
             return persistence(*self._settings())[0] is not log
         except OSError:
             return False
 
     def rules(self) -> Rules:
-        """How long the guard waits, by the node timeout that the servers are started with."""
+        """Return the startup gate's timeouts, derived from the configured `cluster-node-timeout`."""
         try:
-            said = "".join(f"{text}\n" for text in self._settings()).splitlines()
+            lines = "".join(f"{text}\n" for text in self._settings()).splitlines()
         except OSError:
             return RULES
-        told = [line.split()[1].strip("\"'") for line in said if line.startswith("cluster-node-timeout ")]
-        return Rules.for_node_timeout(int(told[-1]) / 1000) if told and told[-1].isdigit() else RULES
+        timeouts = [line.split()[1].strip("\"'") for line in lines if line.startswith("cluster-node-timeout ")]
+        return Rules.for_node_timeout(int(timeouts[-1]) / 1000) if timeouts and timeouts[-1].isdigit() else RULES
 
     def node_table(self) -> bytes:
-        """The bytes of its node table; none for a new member."""
+        """Return the contents of `nodes.conf`, or nothing if the file is missing or unreadable."""
         try:
             return (self._environment.data / NODE_TABLE).read_bytes()
         except OSError:
             return b""
 
     def passwords(self) -> tuple[bytes, ...]:
-        """All passwords that the instance has now, that of the own server first; none before the Secret is there.
+        """Return all current passwords of the instance, the local server's first. Empty until the Secret is mounted.
 
-        The Secret's comes last where the server hasn't been told it yet: one that is down can't be, and by the end of a
-        change all others know no other.
+        The Secret's password is appended if the server does not have it yet. A stopped server cannot be updated, and
+        after a rotation the peers accept no other password.
         """
         try:
             mounted = (self._environment.secret.read_bytes(),)
         except OSError:
             mounted = ()
         try:
-            accepted = self._kept.passwords.accepted
-        except OSError:  # nothing was rendered in this Pod so far
+            accepted = self._applied.passwords.accepted
+        except OSError:  # No configuration has been rendered in this Pod yet.
             return mounted
         return tuple(dict.fromkeys((*accepted, *mounted)))
 
-    def _loading(self) -> tuple[bool, bool]:
-        """Whether the next server loads its log, and whether that has all that was ever acknowledged."""
+    def _aof_mode(self) -> tuple[bool, bool]:
+        """Return whether the next server loads the AOF, and whether the AOF has every acknowledged write."""
         settings = self._settings()
-        declared, always = persistence(*settings)
-        return loads_log(self._environment.data, *settings), declared and always
+        appendonly, always = persistence(*settings)
+        return loads_log(self._environment.data, *settings), appendonly and always
 
     def _settings(self) -> Sequence[str]:
-        """The texts of the server's file, without what this Pod alone has. Raises OSError where they can't be read:
-        what a server would load isn't known then.
+        """Return the valkey.conf texts without the Pod-specific lines.
+
+        Raises OSError if they cannot be read, in which case the data that the server would load is unknown.
         """
         try:
-            return (self._kept.base, self._kept.live)
-        except OSError:  # nothing was rendered in this Pod so far
+            return (self._applied.base, self._applied.live)
+        except OSError:  # No configuration has been rendered in this Pod yet.
             pass
-        found = read_together(self._environment.config / name for name in (BASE, LIVE))
-        return tuple(text.decode() for text in found.values())
+        contents = read_together(self._environment.config / name for name in (BASE, LIVE))
+        return tuple(text.decode() for text in contents.values())
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What this member tells the others of itself: from its live server, else from what a stopped one left on the disk.
+# The local status: from the running server if there is one, otherwise from disk.
 
 FROZEN_S = 2.0
-"""A server that is silent for so long takes part in nothing until it comes back."""
+"""Seconds without a reply after which the server is reported as down."""
 DISK_S = 0.5
-"""How long what was read from the disk counts as new, unless its server has started or ended since."""
+"""Seconds for which a status read from disk is cached, unless the server's phase changes."""
 
 
 class StatusReporter:
-    """Makes this member's tale; from any thread."""
+    """The builder of the local `MemberStatus`. Thread-safe."""
 
     def __init__(
         self, environment: Environment, watch: Watch, disk: Callable[[], MemberStatus], held: Callable[[], bool]
     ) -> None:
-        """`disk` reads what a stopped server left; `held` tells whether no server runs, and none may start yet."""
-        place = environment
-        self._endpoint = Endpoint(place.member, place.pod, place.host, place.address, place.client_port, place.bus_port)
-        self._member_named = place.member_named
+        """Create the reporter. `disk` reads the status from disk, and `held` returns `MemberStatus.held`."""
+        env = environment
+        self._endpoint = Endpoint(env.member, env.pod, env.host, env.address, env.client_port, env.bus_port)
+        self._member_named = env.member_named
         self._watch = watch
         self._disk = disk
         self._held = held
         self._lock = threading.Lock()
-        self._read: tuple[float, int, MemberStatus] | None = None
-        self._turns = 0
+        self._disk_cache: tuple[float, int, MemberStatus] | None = None
+        self._phase_changes = 0
         self._phase: Phase | None = None
-        self._answered: ServerState | None = None
-        self._written = ReplicaOffsets()
+        self._last_serving: ServerState | None = None
+        self._replica_offsets = ReplicaOffsets()
         self._loaded: Data | None = None
         self._primary_id = ""
         self._synced: bool | None = None
-        self._followed = False
+        self._has_replicated = False
 
     def note(self, state: ServerState) -> None:
-        """Remember of a look what the tale needs later; to be called with every one."""
+        """Record the parts of a poll that later statuses depend on. Call it with every poll."""
         if state.phase is not self._phase:
-            self._phase, self._turns = state.phase, self._turns + 1
+            self._phase, self._phase_changes = state.phase, self._phase_changes + 1
         if state.serving:
-            self._written.note(state)
-            self._answered = state
+            self._replica_offsets.note(state)
+            self._last_serving = state
         elif state.phase in (Phase.DOWN, Phase.LOADING):
-            self._answered = None
+            self._last_serving = None
         if state.phase is Phase.DOWN:
-            self._loaded, self._followed = None, False
+            self._loaded, self._has_replicated = None, False
             return
         if self._loaded is None:
-            # What the server that is now seen for the first time has loaded, or is loading.
-            self._loaded = self._what_it_loads()
-        if state.phase is Phase.LOADING and self._followed:
+            # First poll of this server process: record the data that it loads.
+            self._loaded = self._data_on_disk()
+        if state.phase is Phase.LOADING and self._has_replicated:
             self._synced = False
         elif state.serving:
             self._note_link(state)
 
     def missed_some(self) -> None:
-        """Remember that the primary goes on without this replica: its copy lacks something from now on."""
+        """Mark this replica as out of sync, because its primary kept running without it."""
         self._synced = False
 
     def now(self) -> MemberStatus:
-        """The tale after the last look. Raises OSError or `disk.Unreadable` when there is nothing to go by."""
-        return self._after(self._watch.state)
+        """Return the status as of the latest poll. Raises OSError or `datadir.Unreadable` if the disk is unreadable."""
+        return self._status_from(self._watch.state)
 
     def fresh_for(self, asker: MemberStatus, timeout_s: float = 0.2) -> MemberStatus:
-        """The tale after a new look at the server, or after the last one if that takes too long, for a member that
-        asks: with it, whether the server knows that one. Raises as `now`.
+        """Poll the server and return the status for the peer `asker`, with `knows_asker` set.
+
+        Falls back to the latest poll after `timeout_s` seconds. Raises as `now`.
         """
         asked_at = time.monotonic()
         state = self._watch.look_again(timeout_s)
-        return replace(self._after(state), knows_asker=_knows(state, asker.node_id, asked_at))
+        return replace(self._status_from(state), knows_asker=_knows(state, asker.node_id, asked_at))
 
     def or_nothing(self) -> MemberStatus:
-        """The tale, or one that tells nothing but who this is: for asking others."""
+        """Return the status, or a placeholder with unknown data if it cannot be built. Used in requests to peers."""
         try:
             return self.now()
-        except (OSError, ValueError, KeyError, IndexError):  # a disk that fails, a table that isn't understood
+        except (OSError, ValueError, KeyError, IndexError):  # A disk error or a malformed node table.
             return MemberStatus(self._endpoint.member, server=Server.LOADING, data=Data(Kind.UNKNOWN))
 
-    def _after(self, state: ServerState) -> MemberStatus:
+    def _status_from(self, state: ServerState) -> MemberStatus:
         if state.serving:
             return self._live(self._view(state))
         silent = state.phase is Phase.SILENT and time.monotonic() - state.since > FROZEN_S
         held = state.phase is Phase.DOWN and self._held()
         server = Server.DOWN if held or silent else Server.LOADING
-        left = self._from_disk()
-        # An agent that has just come back hasn't looked yet, and a server runs that it had permitted, or is about to.
-        asked = state.number > 0 or held
-        data = left.data if asked and state.phase in (Phase.DOWN, Phase.LOADING) else self._in_memory()
-        synced = self._synced if left.role is Role.REPLICA else None
-        return replace(left, server=server, held=held, data=self._written.placed(data), synced=synced)
+        on_disk = self._from_disk()
+        # Until a restarted agent has polled, the phase is DOWN even if a previously permitted server is running.
+        phase_known = state.number > 0 or held
+        data = on_disk.data if phase_known and state.phase in (Phase.DOWN, Phase.LOADING) else self._in_memory()
+        synced = self._synced if on_disk.role is Role.REPLICA else None
+        return replace(on_disk, server=server, held=held, data=self._replica_offsets.placed(data), synced=synced)
 
     def _in_memory(self) -> Data:
-        """What a server that runs and doesn't answer has: more than its disk, and at least what it last told."""
-        last = self._answered
+        """Return the last reported data of an unresponsive server, whose memory is ahead of its disk."""
+        last = self._last_serving
         return Data(Kind.UNKNOWN) if last is None else self._live_data(self._view(last))
 
     def _view(self, state: ServerState) -> NodeView:
@@ -221,10 +226,10 @@ class StatusReporter:
         if state.facts.get("master_sync_in_progress") == "1":
             self._synced = False
         elif state.link_up:
-            self._synced = self._followed = True
+            self._synced = self._has_replicated = True
 
-    def _what_it_loads(self) -> Data | None:
-        """None where the disk can't be read just now: then it is tried again at the next look."""
+    def _data_on_disk(self) -> Data | None:
+        """Return the data on disk, or None on a read error, in which case the next poll retries."""
         try:
             return self._from_disk().data
         except (OSError, Unreadable):
@@ -232,10 +237,10 @@ class StatusReporter:
 
     def _from_disk(self) -> MemberStatus:
         with self._lock:
-            now, turns = time.monotonic(), self._turns
-            if self._read is None or now - self._read[0] > DISK_S or self._read[1] != turns:
-                self._read = (now, turns, self._disk())
-            return self._read[2]
+            now, changes = time.monotonic(), self._phase_changes
+            if self._disk_cache is None or now - self._disk_cache[0] > DISK_S or self._disk_cache[1] != changes:
+                self._disk_cache = (now, changes, self._disk())
+            return self._disk_cache[2]
 
     def _live(self, node: NodeView) -> MemberStatus:
         peers = [peer for peer in node.peers.values() if not peer.handshake]
@@ -256,15 +261,17 @@ class StatusReporter:
         )
 
     def _live_data(self, node: NodeView) -> Data:
-        if node.link is not None and not node.link.was_up and not self._followed:
-            # It has followed nobody since it started: what it has is what it loaded.
+        if node.link is not None and not node.link.was_up and not self._has_replicated:
+            # The replica has not synced since it started, so it has only the data that it loaded.
             return self._loaded or Data(Kind.UNKNOWN)
         return Data(Kind.LIVE, node.replication_id, node.offset)
 
 
 def _knows(state: ServerState, node_id: str, asked_at: float) -> bool | None:
-    """Whether the server has a node in its table; None where that can't be said: it doesn't serve, the question names
-    no node, or the last look is older than the question, so that it may have come to know it since.
+    """Return whether the server has the node in its node table, or None if that is unknown.
+
+    It is unknown if the server is not serving, `node_id` is empty, or the node is absent from a poll that is older than
+    the request.
     """
     if not state.serving or not node_id:
         return None
