@@ -14,34 +14,41 @@ from valkeyctl.dataplane.sentinel.model import SENTINEL, SENTINELS_AT_SERVERS
 from valkeyctl.kube.labels import FAILOVER
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The users of the server, in its own file of them. Only hashes of passwords stand in it.
+# The server's ACL file. It contains only hashes of passwords.
 
 ACL_FILE = "users.acl"
 REPLICAS_AT_PRIMARIES = ("+ping", "+replconf", "+psync", "+sync")
-"""What a replica does at its primary. Source: https://valkey.io/topics/acl/, "ACL rules for Sentinel and Replicas"."""
+"""The commands that a replica needs on its primary.
+
+Source: https://valkey.io/topics/acl/, "ACL rules for Sentinel and Replicas".
+"""
 
 
 def replica_user(place: Environment) -> str:
-    """As whom the servers of a dataset sign in to their primary: nobody else's server knows that user (ADR 0013)."""
+    """Return the ACL user that replicas authenticate as. No other instance has a user of that name (ADR 0013)."""
     return f"_replica.{place.instance}.{place.namespace}"
 
 
 def replica_rule(passwords: Passwords) -> tuple[str, ...]:
-    """The words of the rule for that user."""
+    """Return the ACL rules of the replication user."""
     return ("on", *_hashes(passwords), *REPLICAS_AT_PRIMARIES)
 
 
 def users_file(passwords: Passwords, sentinels: Sequence[str] = (), *, replicas: str = "") -> str:
-    """The text of the ACL file: the default user, who may do everything with any of the accepted passwords.
+    """Return the text of the ACL file.
 
-    With `sentinels`, the hashes of what those that watch this server sign in with: their user, who may do what a
-    failover needs. With `replicas`, the user that replicas sign in as.
+    Args:
+        passwords: The passwords of the `default` user, which has all permissions, and of the replication user.
+        sentinels: The password hashes of the Sentinel user, which may run what a failover needs. Empty to omit it.
+        replicas: The name of the replication user. Empty to omit it.
     """
     users = [f"user default on sanitize-payload {' '.join(_hashes(passwords))} ~* &* +@all"]
     if replicas:
         users.append(f"user {replicas} {' '.join(replica_rule(passwords))}")
     if sentinels:
-        users.append(f"user {SENTINEL} on {' '.join(f'#{one}' for one in sentinels)} {' '.join(SENTINELS_AT_SERVERS)}")
+        users.append(
+            f"user {SENTINEL} on {' '.join(f'#{digest}' for digest in sentinels)} {' '.join(SENTINELS_AT_SERVERS)}"
+        )
     return "".join(f"{user}\n" for user in users)
 
 
@@ -50,49 +57,50 @@ def _hashes(passwords: Passwords) -> tuple[str, ...]:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# With which passwords the Sentinels that watch this Pod's server may sign in there, as hashes.
+# The hashes of the passwords that Sentinels may use on the local server.
 #
-# A changed one is taken beside the former ones: Sentinels that run go on with theirs until `up` has started them anew.
-# What the server was told is in a file on the memory volume, so that another agent process goes on from there.
+# A new password is accepted in addition to the old ones, because running Sentinels keep theirs until `pulumi up`
+# restarts them. The applied hashes are stored on the memory volume, so they survive an agent restart.
 
 SENTINEL_PASSWORDS_FILE = "sentinels.accepted"
 MOST = 8
-"""So many passwords are taken at a time, however often it changes between two runs of `up`."""
+"""The maximum number of Sentinel passwords accepted at once, however often the password changes."""
 
 Password = TypeVar("Password", str, bytes)
 
 
 def told(place: Environment) -> tuple[str, ...]:
-    """The hashes that the server takes by now, the newest first. Raises OSError."""
+    """Return the hashes that the server currently accepts, newest first. Raises OSError."""
     file = place.run / SENTINEL_PASSWORDS_FILE
     return tuple(read_shared(file).decode().split()) if file.exists() else ()
 
 
 def wanted(place: Environment) -> tuple[str, ...]:
-    """Those that it is to take: of the mounted password, and of those before it. None where no Sentinels watch it.
+    """Return the hashes that the server should accept: the mounted password's, then the earlier ones.
 
-    Raises OSError.
+    The result is empty in topologies without Sentinels. Raises OSError.
     """
     if place.architecture != FAILOVER:
         return ()
-    known, now = told(place), _mounted(place)
-    return with_former(now, known) if now else known
+    known, mounted = told(place), _mounted_hash(place)
+    return with_former(mounted, known) if mounted else known
 
 
 def with_former(now: Password, known: tuple[Password, ...]) -> tuple[Password, ...]:
-    """The password that is mounted now before those that were. Where they are too many the oldest stays: it is that of
-    all Sentinels that haven't started since.
+    """Return the password `now` followed by the `known` ones, limited to `MOST` entries.
+
+    The oldest is always kept, because Sentinels that have not restarted still use it.
     """
-    found = (now, *(one for one in known if one != now))
-    return found if len(found) <= MOST else (*found[: MOST - 1], found[-1])
+    passwords = (now, *(password for password in known if password != now))
+    return passwords if len(passwords) <= MOST else (*passwords[: MOST - 1], passwords[-1])
 
 
 def note(place: Environment, hashes: tuple[str, ...]) -> None:
-    """Note what the server was told. Raises OSError."""
+    """Record the hashes that the server accepts. Raises OSError."""
     replace_file(place.run / SENTINEL_PASSWORDS_FILE, "\n".join(hashes).encode())
 
 
-def _mounted(place: Environment) -> str:
+def _mounted_hash(place: Environment) -> str:
     try:
         secret = place.sentinel_secret.read_bytes()
     except FileNotFoundError:
@@ -101,24 +109,25 @@ def _mounted(place: Environment) -> str:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# A changed password without a window in which somebody is locked out.
+# Password rotation without locking anyone out.
 #
-# At first the server takes the new password beside the old one. When every member does so, this server signs in to its
-# primary with the new one. The old one goes when every member takes the new one, and applications, which get a changed
-# Secret a minute or so late, have had their time. What is open is in the kept files, so that another agent process goes
-# on; all waits are bounded, since a password may be changed because the old one is known to others.
+# First, the server accepts the new password in addition to the old one. Once all members do, it authenticates to its
+# primary with the new one. It drops the old one after a grace period for applications, which see a changed Secret about
+# a minute late. The state is kept in `AppliedConfig`, so a restarted agent resumes the rotation. Every wait is bounded,
+# because the old password may have leaked.
 
 ASK_EVERY_S = 1.0
-"""Between two questions to the members that don't take a new password yet."""
+"""Seconds between checks of the members that do not accept the new password yet."""
 
 
 @dataclass(frozen=True)
 class Pace:
-    """How long the parts of a change take at most, in seconds.
+    """The time limits of a password rotation, in seconds.
 
-    `old_s`: how long the old password is taken, once every member takes the new one. `move_s`: how long members that
-    don't are waited for before this server signs in with the new one all the same. `give_up_s`: how long before the old
-    password goes all the same.
+    Attributes:
+        old_s: How long the old password stays valid after all members accept the new one.
+        move_s: How long to wait for other members before using the new password for replication anyway.
+        give_up_s: How long after the change the old password is dropped in any case.
     """
 
     old_s: float = 120.0
@@ -127,7 +136,7 @@ class Pace:
 
 
 class Rotation:
-    """One server's passwords on their way. `kept` is what the server was last told. Not for several threads."""
+    """The password rotation of one server. Not thread-safe."""
 
     def __init__(
         self,
@@ -139,65 +148,72 @@ class Rotation:
         pace: Pace = Pace(),
         now: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`tell` makes the server take these passwords, keeps them, and returns whether that worked. `missing` asks
-        which members, by name, don't take a password (yet), or can't be asked. `note` takes lines for the log.
+        """Resume from the passwords that were last applied.
+
+        Args:
+            kept: The passwords that were last applied to the server.
+            tell: Applies and stores passwords, and returns whether that succeeded.
+            missing: Returns the names of the members that reject a password or are unreachable.
+            note: Logs a line.
+            pace: The time limits.
+            now: A monotonic clock in seconds.
         """
-        self._kept, self._tell, self._missing, self._note = kept, tell, missing, note
+        self._applied, self._tell, self._missing, self._note = kept, tell, missing, note
         self._pace, self._now = pace, now
         self._began_at = now()
         self._agreed_at: float | None = None
-        self._lacking: Collection[str] = ()
-        self._asked_at = float("-inf")
+        self._pending: Collection[str] = ()
+        self._checked_at = float("-inf")
 
     @property
     def kept(self) -> Passwords:
-        """What the server was last told."""
-        return self._kept
+        """Return the passwords that were last applied to the server."""
+        return self._applied
 
     @property
     def open(self) -> bool:
-        """Whether a change is under way."""
-        return bool(self._kept.former) or self._kept.primary != self._kept.current
+        """Return whether a rotation is in progress."""
+        return bool(self._applied.former) or self._applied.primary != self._applied.current
 
     def change(self, password: bytes) -> None:
-        """The Secret says `password`. Does nothing where that is the current one."""
-        kept = self._kept
-        if password == kept.current:
+        """Start a rotation to `password`, the value in the Secret. Does nothing if it is the current password."""
+        applied = self._applied
+        if password == applied.current:
             return
-        former = tuple(one for one in (kept.current, *kept.former) if one != password)
-        if self._take(Passwords(password, former, kept.primary)):
-            self._began_at, self._agreed_at, self._asked_at = self._now(), None, float("-inf")
+        former = tuple(old for old in (applied.current, *applied.former) if old != password)
+        if self._apply(Passwords(password, former, applied.primary)):
+            self._began_at, self._agreed_at, self._checked_at = self._now(), None, float("-inf")
             self._note("the server takes the new password, and the former one for now")
 
     def go_on(self) -> None:
-        """Takes the next step where it is due. To be called about once a second while `open`."""
+        """Take the next step of the rotation if it is due. Call it about once a second while `open`."""
         if not self.open:
             return
-        kept, now = self._kept, self._now()
+        applied, now = self._applied, self._now()
         waited_s = now - self._began_at
-        lacking = self._ask(kept.current, now)
-        if kept.primary != kept.current:
-            if (not lacking or waited_s >= self._pace.move_s) and self._take(
-                Passwords(kept.current, kept.former, kept.current)
+        pending = self._ask(applied.current, now)
+        if applied.primary != applied.current:
+            if (not pending or waited_s >= self._pace.move_s) and self._apply(
+                Passwords(applied.current, applied.former, applied.current)
             ):
                 self._note("the server signs in to its primary with the new password")
             return
         agreed_s = None if self._agreed_at is None else now - self._agreed_at
         if (agreed_s is not None and agreed_s >= self._pace.old_s) or waited_s >= self._pace.give_up_s:
-            late = f"; it was never seen that {', '.join(lacking)} took the new one" if lacking else ""
-            if self._take(Passwords(kept.current, (), kept.current)):
+            late = f"; it was never seen that {', '.join(pending)} took the new one" if pending else ""
+            if self._apply(Passwords(applied.current, (), applied.current)):
                 self._note(f"the server takes the former password no more{late}")
 
     def _ask(self, password: bytes, now: float) -> Collection[str]:
-        """The members that don't take it yet; once all do, that is believed."""
-        if self._agreed_at is None and now - self._asked_at >= ASK_EVERY_S:
-            self._asked_at, self._lacking = now, self._missing(password)
-            if not self._lacking:
+        """Return the members that do not accept the password yet. Stops checking once all have accepted it."""
+        if self._agreed_at is None and now - self._checked_at >= ASK_EVERY_S:
+            self._checked_at, self._pending = now, self._missing(password)
+            if not self._pending:
                 self._agreed_at = now
-        return self._lacking
+        return self._pending
 
-    def _take(self, passwords: Passwords) -> bool:
+    def _apply(self, passwords: Passwords) -> bool:
         if not self._tell(passwords):
             return False
-        self._kept = passwords
+        self._applied = passwords
         return True

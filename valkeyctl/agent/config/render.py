@@ -1,4 +1,8 @@
-"""Rendering of the configuration files that the local server starts with."""
+"""Rendering of the files that the local server starts with: valkey.conf and the ACL file.
+
+The password is written, hashed or hex-escaped, only to files with mode 0600 on a memory volume. It is never passed as
+an argument or an environment variable (ADR 0020).
+"""
 
 from __future__ import annotations
 
@@ -11,38 +15,33 @@ from valkeyctl.agent.env import Environment
 from valkeyctl.dataplane.model import Address
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
 
-# The files that the server of this Pod starts with: the instance's settings, the users, and what only this Pod has.
-#
-# The password comes from a mounted Secret. It goes, as a hash or in a form in which no character has a meaning, into
-# files on a memory volume that only this user can read; it is never an argument or an environment variable (ADR 0020).
-
 SERVER_FILE = "valkey.conf"
 FOLLOW_FILE = "follow"
-"""Whom a dataset's server follows at its next start, as a line of its file; an empty one for a primary."""
+"""The file with the `replicaof` line for the next start in a replication group. It is empty for a primary."""
 PROCESS_FILE = "server.pid"
-"""Into it a cluster's server writes its process id once it has understood its settings (`attempts`)."""
+"""The PID file, which a cluster node writes once its configuration is accepted (see `startup_gate.Attempts`)."""
 NOBODY = Address("127.0.0.1", 1)
-"""Where nobody listens. A replica of it takes no writes, and no replica gets a copy from it."""
+"""An address at which nothing listens. A replica of it rejects writes and cannot serve a full sync."""
 
 _lock = threading.Lock()
 
 
-class NotRendered(Exception):  # noqa: N818  (what it is)
-    """A file that the server would start with can't be made; the text tells a person why."""
+class NotRendered(Exception):  # noqa: N818
+    """An error raised when a configuration file cannot be written. The message gives the cause."""
 
 
 def write(environment: Environment) -> None:
-    """Write valkey.conf and the file of users out of what this Pod keeps (see `kept`), or takes from its mounts now.
+    """Write valkey.conf and the ACL file from the `AppliedConfig`, which is first initialized in a new Pod.
 
-    Idempotent, and safe from several threads. Raises NotRendered.
+    Idempotent and thread-safe. Raises NotRendered.
     """
-    kept = AppliedConfig(environment.run)
+    applied = AppliedConfig(environment.run)
     with _lock:
         try:
-            kept.begin(environment.config, environment.secret)
-            passwords = kept.passwords
-            text = kept.base + kept.live + _own_lines(environment, kept.signs_in_with)
-            text += _loading_line(environment, kept)
+            applied.begin(environment.config, environment.secret)
+            passwords = applied.passwords
+            text = applied.base + applied.live + _pod_lines(environment, applied.signs_in_with)
+            text += _appendonly_override(environment, applied)
             replicas = "" if environment.architecture == CLUSTER else acl.replica_user(environment)
             users = acl.users_file(passwords, acl.wanted(environment), replicas=replicas)
             replace_file(environment.run / acl.ACL_FILE, users.encode())
@@ -54,32 +53,31 @@ def write(environment: Environment) -> None:
 
 
 def follow(environment: Environment, whom: Address | None, *, writable: bool = False) -> None:
-    """Note whom a dataset's server is to follow when it starts the next time: None is nobody.
+    """Record the role with which the server of a replication group starts next.
 
-    `writable`: it is to be the primary. Idempotent. Raises NotRendered.
+    The server starts as the primary if `writable`, and otherwise as a replica of `whom`, or of `NOBODY` if that is
+    None. Idempotent. Raises NotRendered.
     """
-    at = whom or NOBODY
-    line = "" if writable else f'replicaof "{at.host}" {at.port}'
+    primary = whom or NOBODY
+    line = "" if writable else f'replicaof "{primary.host}" {primary.port}'
     try:
         replace_file(environment.run / FOLLOW_FILE, line.encode())
     except OSError as error:
         raise NotRendered(str(error)) from error
 
 
-def _loading_line(environment: Environment, kept: AppliedConfig) -> str:
-    """What has the server load the file with the newest data, where that isn't the one that its settings name."""
-    declared, _ = persistence(kept.base, kept.live)
-    log = loads_log(environment.data, kept.base, kept.live)
-    if log is declared:
+def _appendonly_override(environment: Environment, kept: AppliedConfig) -> str:
+    """Return an `appendonly` override if the newest data is not in the file that the configuration selects."""
+    configured, _ = persistence(kept.base, kept.live)
+    load_aof = loads_log(environment.data, kept.base, kept.live)
+    if load_aof is configured:
         return ""
-    why = "# The newer data is there. It is told the declared value when it runs."
-    return f"{why}\nappendonly {'yes' if log else 'no'}\n"
+    comment = "# The newer data is there. It is told the declared value when it runs."
+    return f"{comment}\nappendonly {'yes' if load_aof else 'no'}\n"
 
 
-def _place_lines(environment: Environment) -> tuple[str, ...]:
-    """Under what name others know this server, in a cluster how its agent sees how far it came, in a dataset whom it
-    follows.
-    """
+def _topology_lines(environment: Environment) -> tuple[str, ...]:
+    """Return the topology-specific directives: the announced address, and the PID file or the replication source."""
     if environment.architecture == CLUSTER:
         return (
             f"cluster-port {environment.bus_port}",
@@ -89,29 +87,30 @@ def _place_lines(environment: Environment) -> tuple[str, ...]:
             f'pidfile "{environment.run / PROCESS_FILE}"',
         )
     try:
-        whom = read_shared(environment.run / FOLLOW_FILE).decode()
+        replicaof = read_shared(environment.run / FOLLOW_FILE).decode()
     except FileNotFoundError:
-        # Nothing was judged in this Pod so far: such a server mustn't take writes.
-        whom = f'replicaof "{NOBODY.host}" {NOBODY.port}'
-    # Sentinels would promote it with nothing, or with old data, were the primary lost before it has copied that.
-    passed_over = ("replica-priority 0",) if whom and environment.architecture == FAILOVER else ()
-    # Under its name, which stays when its Pod gets another address.
+        # The startup gate has not chosen a role in this Pod yet, so the server must not accept writes.
+        replicaof = f'replicaof "{NOBODY.host}" {NOBODY.port}'
+    # Otherwise, Sentinels could promote an empty or stale replica if the primary fails before the first sync.
+    priority = ("replica-priority 0",) if replicaof and environment.architecture == FAILOVER else ()
+    # Announce the host name, which survives a change of the Pod's IP address.
     announced = (f'replica-announce-ip "{environment.host}"', f"replica-announce-port {environment.client_port}")
-    # Whoever has its primary's former address by now may have the same password, and a replica would copy that one.
-    signing_in = f'primaryuser "{acl.replica_user(environment)}"'
-    return (*announced, signing_in, whom, *passed_over)
+    # Another instance with the same password may reuse the primary's IP address. The instance-specific user keeps the
+    # replica from syncing with that server.
+    primary_user = f'primaryuser "{acl.replica_user(environment)}"'
+    return (*announced, primary_user, replicaof, *priority)
 
 
-def _own_lines(environment: Environment, primary_password: bytes) -> str:
-    # Every byte as \xHH between double quotes: no character of a password has a meaning in the file.
+def _pod_lines(environment: Environment, primary_password: bytes) -> str:
+    # Escape every byte as \xHH, so that no character of the password is interpreted.
     escaped = "".join(f"\\x{byte:02x}" for byte in primary_password)
     lines = (
         "",
         "# What this Pod alone has.",
         f'aclfile "{environment.run / acl.ACL_FILE}"',
-        # Peers have the same password: this server signs in to the primary that it copies.
+        # All members share the password.
         f'primaryauth "{escaped}"',
-        *_place_lines(environment),
+        *_topology_lines(environment),
         "",
     )
     return "\n".join(lines)

@@ -1,4 +1,9 @@
-"""The loop that applies changes of the ConfigMap and Secrets to the running server."""
+"""The loop that applies changes of the ConfigMap and Secrets to the running server.
+
+The desired state is watched through the API server, which takes about a second, whereas a mount lags by a minute.
+Directives are applied to the running server first, and stored for its next start only once accepted. A rejected value
+is reported, and takes effect neither in the server nor in its file.
+"""
 
 from __future__ import annotations
 
@@ -38,45 +43,42 @@ from valkeyctl.kube.labels import CLUSTER, REFUSED_REASON, config_name
 from valkeyctl.kube.status import WARNING, record
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What a replica took from clients, while somebody had made it writable, is its own alone: it copies everything anew.
+# Resynchronization of a replica that was writable.
 #
-# Its primary doesn't hear of such writes, and the link between them stays in order: nothing would tell, until the
-# replica takes over and they go live.
+# Writes to a replica never reach its primary and do not break the replication link. They would go unnoticed until the
+# replica is promoted, so a full sync discards them.
 
 READ_ONLY = "replica-read-only"
 
 
 def copy_anew(link: Link) -> bool:
-    """Have a replica drop what it has, and copy all of its primary's data; whether there is nothing left to do.
+    """Force a replica to do a full sync, and return whether nothing remains to be done.
 
-    False while its link is down: its data may be the only one. A primary is left as it is. Raises as `Link.ask`.
+    Returns False while the link is down, because the replica may hold the only copy. A primary is left unchanged.
+    Raises as `Link.ask`.
     """
     facts = fields_of(link.ask(("INFO", "replication"))[0])
     if facts.get("role") != "slave":
         return True
     if facts.get("master_link_status") != "up":
         return False
-    # A former primary has a history of its own, with which no primary lets it go on. It is none for any client: nothing
-    # comes between the commands of a transaction.
+    # `REPLICAOF NO ONE` starts a new replication history, which rules out a partial sync. The transaction keeps clients
+    # from ever seeing the server as a primary.
     upstream = ("REPLICAOF", facts["master_host"], facts["master_port"])
-    done = link.ask(("MULTI",), ("REPLICAOF", "NO", "ONE"), upstream, ("EXEC",))[-1]
-    return isinstance(done, list) and not any(isinstance(reply, ErrorReply) for reply in done)
+    result = link.ask(("MULTI",), ("REPLICAOF", "NO", "ONE"), upstream, ("EXEC",))[-1]
+    return isinstance(result, list) and not any(isinstance(reply, ErrorReply) for reply in result)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Keeps the own server's settings, passwords and certificates as declared while it runs.
-#
-# What is declared comes from the API server, within a second or so (a mount would be a minute late). The running server
-# is told first; only what it has accepted is written for its next start, so that server and file never disagree, and a
-# value that it refuses is reported and in effect nowhere.
+# The sync loop for directives, passwords and certificates.
 
 PART = "config"
 STEP_S = 0.5
-"""Between two steps of a change that is under way."""
+"""Seconds between passes of the loop."""
 CHECK_S = 5.0
-"""Between two looks at whether the server still has what it was told, and at the certificates on disk."""
+"""Seconds between checks for configuration drift and changed certificates."""
 AGAIN_S = 60.0
-"""How long until what the server refused is tried again: whether it fits may depend on what else has changed."""
+"""Seconds before rejected directives are retried. Whether they are valid may depend on other changes."""
 ANSWER_S = 2.0
 CONNECT_AGAIN_S = 30.0
 NO_HURRY = Pace()
@@ -84,7 +86,10 @@ CONFIRM_S = 1.0
 
 
 class ConfigSync:
-    """The part of the agent that applies changes. `run` is its thread; two more wait for the API server."""
+    """The part of the agent that applies configuration changes.
+
+    `run` is its main thread. One more thread each watches the ConfigMap and the Secret.
+    """
 
     def __init__(
         self,
@@ -95,29 +100,29 @@ class ConfigSync:
         pace: Pace = NO_HURRY,
         check_s: float = CHECK_S,
     ) -> None:
-        self._runtime, self._connecting, self._pace, self._check_s = runtime, api, pace, check_s
+        self._runtime, self._connect_api, self._pace, self._check_s = runtime, api, pace, check_s
         self._api: Api | None = None
         self._environment = runtime.environment
         self._secret = variables.get("PASSWORD_SECRET", "")
         self._key = variables.get("PASSWORD_KEY", "password")
         limit = variables.get("SERVER_MEMORY_LIMIT", "")
         self._memory_limit = int(limit) if limit.isdigit() else None
-        self._kept = AppliedConfig(self._environment.run)
-        self._news = threading.Event()
-        self._declared: dict[str, str] | None = None  # the data of the ConfigMap
+        self._applied = AppliedConfig(self._environment.run)
+        self._changed = threading.Event()
+        self._declared: dict[str, str] | None = None  # The ConfigMap's data.
         self._password: bytes | None = None
         self._rotation: Rotation | None = None
         self._confirmed: tuple[bytes, set[tuple[Member, str]]] = (b"", set())
         self._certificates = Certificates()
         self._tried: dict[str, str] | None = None
         self._tried_at = self._checked_at = float("-inf")
-        self._drifted = self._strayed = False
-        self._awaited = 0  # replicas, before the server is told to need them
+        self._drifted = self._needs_full_sync = False
+        self._awaited = 0  # See `Wanted.awaited`.
         self._run = ""
-        self._told: dict[str, str] = {}
+        self._last_logged: dict[str, str] = {}
 
     def run(self) -> None:
-        """Apply what changes until the agent ends."""
+        """Apply changes until the agent stops."""
         follows: list[Follow] = []
         connect_at = float("-inf")
         try:
@@ -128,51 +133,51 @@ class ConfigSync:
                     follows = self._connect()
                 if self._runtime.server.state.serving:
                     self._step()
-                self._news.wait(STEP_S)
-                self._news.clear()
+                self._changed.wait(STEP_S)
+                self._changed.clear()
         finally:
             for follow in follows:
                 follow.stop()
 
     def _connect(self) -> list[Follow]:
-        """The declared objects are followed from now on; none without an account, and the rest goes on."""
+        """Start the watches and return them. Without API access, return none; the drift checks still run."""
         try:
-            self._api = self._connecting()
+            self._api = self._connect_api()
         except KubeError as error:
-            self._say("api", f"changes can't be followed: {error}", bad=True)
+            self._log_once("api", f"changes can't be followed: {error}", bad=True)
             return []
         return self._follow(self._api)
 
-    # --- what is declared --------------------------------------------------------------------------------------------
+    # --- Watches -------------------------------------------------------------------------------------------------
 
     def _follow(self, api: Api) -> list[Follow]:
         namespace, instance = self._environment.namespace, self._environment.instance
         objects: list[tuple[str, str, Callable[[dict[str, Any] | None], None]]] = [
-            ("configmaps", config_name(instance), self._see_config)
+            ("configmaps", config_name(instance), self._on_config_map)
         ]
         if self._secret:
-            objects.append(("secrets", self._secret, self._see_secret))
+            objects.append(("secrets", self._secret, self._on_secret))
         follows: list[Follow] = []
-        for plural, name, seen in objects:
+        for plural, name, on_change in objects:
             follow = Follow(
                 api,
                 path_of("v1", plural, namespace),
                 name,
-                seen=seen,
-                failed=lambda error, name=name: self._say(name, f"{name} can't be followed: {error}", bad=True),
-                well=lambda name=name: self._say(name, f"{name} is followed again"),
+                seen=on_change,
+                failed=lambda error, name=name: self._log_once(name, f"{name} can't be followed: {error}", bad=True),
+                well=lambda name=name: self._log_once(name, f"{name} is followed again"),
             )
             threading.Thread(target=follow.run, name=f"follow {name}", daemon=True).start()
             follows.append(follow)
         return follows
 
-    def _see_config(self, found: dict[str, Any] | None) -> None:
+    def _on_config_map(self, found: dict[str, Any] | None) -> None:
         data: dict[str, str] = (found or {}).get("data") or {}
-        if LIVE in data:  # a ConfigMap that was deleted or emptied declares nothing
+        if LIVE in data:  # Ignore a ConfigMap that was deleted or emptied.
             self._declared = data
-            self._news.set()
+            self._changed.set()
 
-    def _see_secret(self, found: dict[str, Any] | None) -> None:
+    def _on_secret(self, found: dict[str, Any] | None) -> None:
         text = ((found or {}).get("data") or {}).get(self._key) or ""
         try:
             password = base64.b64decode(text, validate=True)
@@ -180,136 +185,138 @@ class ConfigSync:
             password = b""
         if password:
             self._password = password
-            self._news.set()
+            self._changed.set()
         else:
-            self._say("password", f"the Secret {self._secret} has no {self._key}; the password stays", bad=True)
+            self._log_once("password", f"the Secret {self._secret} has no {self._key}; the password stays", bad=True)
 
-    # --- one step ----------------------------------------------------------------------------------------------------
+    # --- Directives and certificates -----------------------------------------------------------------------------
 
     def _step(self) -> None:
         now = time.monotonic()
-        checks = now - self._checked_at >= self._check_s
+        check_due = now - self._checked_at >= self._check_s
         facts = self._runtime.server.state.facts
-        run, in_touch = facts.get("run_id", ""), replicas_in_touch(facts)
+        run_id, in_touch = facts.get("run_id", ""), replicas_in_touch(facts)
         try:
             self._passwords()
-            started = run != self._run
-            news = self._declared is not None and self._declared != self._tried
-            refused = bool(self._told.get(LIVE)) and now - self._tried_at >= AGAIN_S
-            again = self._declared == self._tried and (refused or 0 < self._awaited <= in_touch)
-            if news or again or checks or started:
+            started = run_id != self._run
+            spec_changed = self._declared is not None and self._declared != self._tried
+            refused = bool(self._last_logged.get(LIVE)) and now - self._tried_at >= AGAIN_S
+            retry = self._declared == self._tried and (refused or 0 < self._awaited <= in_touch)
+            if spec_changed or retry or check_due or started:
                 with self._link() as link:
                     if started:
-                        self._drift(link, started=True)
-                        self._run = run
-                    if news or again:
+                        self._revert_drift(link, started=True)
+                        self._run = run_id
+                    if spec_changed or retry:
                         self._tried_at = now
-                        self._settings(link, in_touch)
-                    elif checks:
-                        self._drift(link)
-                        self._copy_anew(link)
-                    if checks:
+                        self._apply_directives(link, in_touch)
+                    elif check_due:
+                        self._revert_drift(link)
+                        self._resync_if_needed(link)
+                    if check_due:
                         self._checked_at = now
-                        self._keep_signing_in(link)
-                        self._look_at_certificates(link)
+                        self._restore_primary_auth(link)
+                        self._reload_certificates(link)
         except (OSError, MalformedReply) as error:
-            # The server ended, or is busy: the watch tells more, and the next step tries again.
-            self._say("server", f"the server could not be asked: {error}", bad=True)
+            # The server has exited or is busy. The monitor reports which, and the next pass retries.
+            self._log_once("server", f"the server could not be asked: {error}", bad=True)
         except render.NotRendered as error:
-            # The server has it, its file not yet: the next step finds nothing to tell, and writes again.
-            self._say("file", f"the server's file could not be written: {error}", bad=True)
+            # The server has the change, but its file does not. The next pass writes the file again.
+            self._log_once("file", f"the server's file could not be written: {error}", bad=True)
         else:
             for about in ("server", "file"):
-                self._told.pop(about, None)
+                self._last_logged.pop(about, None)
 
     def _link(self) -> Link:
-        return connected(*self._environment.own_server, self._kept.passwords.accepted, ANSWER_S)
+        return connected(*self._environment.own_server, self._applied.passwords.accepted, ANSWER_S)
 
-    def _settings(self, link: Link, in_touch: float) -> None:
-        """What the ConfigMap declares, all of it that this Pod can have or nothing."""
+    def _apply_directives(self, link: Link, in_touch: float) -> None:
+        """Apply all directives of the ConfigMap that this Pod supports, or none if the server rejects one."""
         declared = self._declared or {}
-        what = wanted(
+        desired = wanted(
             declared[LIVE],
-            self._kept.live,
-            _table(declared.get(DEFAULTS, "")),
+            self._applied.live,
+            _parse_string_map(declared.get(DEFAULTS, "")),
             memory_limit=self._memory_limit,
             declared_limit=int(declared.get(MEMORY) or 0),
-            too_new=newer_than(version_of(link), _table(declared.get(NEWER, ""))),
+            too_new=newer_than(version_of(link), _parse_string_map(declared.get(NEWER, ""))),
             in_touch=in_touch,
         )
         try:
-            changed = tell(link, what.settings)
+            changed = tell(link, desired.settings)
         except Refused as error:
             self._tried, self._awaited = declared, 0
             self._report(LIVE, f"{self._environment.member}: the server refuses the declared settings: {error}")
             return
-        self._note_strayed(changed)
-        self._kept.write_live(what.text)
+        self._note_writable(changed)
+        self._applied.write_live(desired.text)
         render.write(self._environment)
-        self._tried, self._awaited = declared, what.awaited
-        self._told.pop(LIVE, None)
+        self._tried, self._awaited = declared, desired.awaited
+        self._last_logged.pop(LIVE, None)
         if changed:
             self._runtime.log.info(PART, "applied: " + ", ".join(f"{n} {v!r}" for n, v in changed.items()))
         else:
-            self._say("at first", "the server has the declared settings")
-        self._say_postponed(what)
+            self._log_once("at first", "the server has the declared settings")
+        self._log_postponed(desired)
 
-    def _say_postponed(self, what: Wanted) -> None:
+    def _log_postponed(self, what: Wanted) -> None:
         for name, why in what.postponed.items():
-            self._say(name, f"{name}: {why}")
+            self._log_once(name, f"{name}: {why}")
         if what.forgotten:
             names = ", ".join(what.forgotten)
-            self._say("default", f"{names}: the default of this version isn't known; it holds from the next start on")
+            self._log_once(
+                "default", f"{names}: the default of this version isn't known; it holds from the next start on"
+            )
 
-    def _drift(self, link: Link, *, started: bool = False) -> None:
-        """Sets back what somebody changed by hand; seen twice, since a change may be meant for a moment only.
+    def _revert_drift(self, link: Link, *, started: bool = False) -> None:
+        """Revert manual changes to directives. This takes two checks, because a change may be meant to be temporary.
 
-        At once in a server that has just `started`: it may have loaded the file that `appendonly` doesn't name
-        (`disk.loads_log`).
+        A server that has just `started` is corrected at once, since it may have been started with a different
+        `appendonly` (see `datadir.loads_log`).
         """
-        kept = read_directives(self._kept.live)
+        applied = read_directives(self._applied.live)
         try:
             if started or self._drifted:
-                changed = tell(link, kept)
+                changed = tell(link, applied)
                 self._drifted = False
-                self._note_strayed(changed)
+                self._note_writable(changed)
                 names = ", ".join(f"{name} {value!r}" for name, value in changed.items())
                 if changed and started:
                     self._runtime.log.info(PART, f"after its start: {names}")
                 elif changed:
                     self._runtime.log.warning(PART, f"set back what was changed by hand: {names}")
             else:
-                self._drifted = bool(differing(kept, found_in(link, kept)))
+                self._drifted = bool(differing(applied, found_in(link, applied)))
         except Refused as error:
             self._drifted = False
-            self._say("drift", f"the server refuses what it had: {error}", bad=True)
+            self._log_once("drift", f"the server refuses what it had: {error}", bad=True)
 
-    def _note_strayed(self, changed: Collection[str]) -> None:
-        """Replicas in a cluster redirect writes, whatever the setting says."""
-        self._strayed |= READ_ONLY in changed and self._environment.architecture != CLUSTER
+    def _note_writable(self, changed: Collection[str]) -> None:
+        """Schedule a full sync if `replica-read-only` was changed. Cluster replicas redirect writes regardless."""
+        self._needs_full_sync |= READ_ONLY in changed and self._environment.architecture != CLUSTER
 
-    def _copy_anew(self, link: Link) -> None:
-        """Drops what a replica took from clients while it was writable."""
-        if self._strayed and copy_anew(link):
-            self._strayed = False
+    def _resync_if_needed(self, link: Link) -> None:
+        """Discard the writes that the replica may have accepted while it was writable."""
+        if self._needs_full_sync and copy_anew(link):
+            self._needs_full_sync = False
             self._runtime.log.warning(PART, "it was writable: where it is a replica, it copies everything anew")
 
-    def _look_at_certificates(self, link: Link) -> None:
+    def _reload_certificates(self, link: Link) -> None:
         try:
             if self._certificates.look(link):
-                self._told.pop("certificates", None)
+                self._last_logged.pop("certificates", None)
                 self._runtime.log.info(PART, "loaded certificates that have changed")
         except Refused as error:
             text = f"{self._environment.member}: the server refuses changed certificates: {error}"
             self._report("certificates", text)
 
-    # --- passwords ---------------------------------------------------------------------------------------------------
+    # --- Passwords -----------------------------------------------------------------------------------------------
 
     def _passwords(self) -> None:
         if self._rotation is None:
             self._rotation = Rotation(
-                self._kept.passwords,
-                tell=self._tell_passwords,
+                self._applied.passwords,
+                tell=self._apply_passwords,
                 missing=self._missing,
                 note=lambda line: self._runtime.log.info(PART, line),
                 pace=self._pace,
@@ -318,12 +325,15 @@ class ConfigSync:
             self._rotation.change(self._password)
         self._rotation.go_on()
 
-    def _tell_passwords(self, passwords: Passwords) -> bool:
-        """Files first, since the server reads its users from one; taken back where it doesn't take them."""
-        before = self._kept.passwords
+    def _apply_passwords(self, passwords: Passwords) -> bool:
+        """Apply the passwords, and return whether the server accepted them.
+
+        The files are written first, because `ACL LOAD` reads them, and are rolled back on failure.
+        """
+        before = self._applied.passwords
         with self._link() as link:
             self._write_passwords(passwords)
-            replies = link.ask(("ACL", "LOAD"), ("CONFIG", "SET", "primaryauth", self._kept.signs_in_with))
+            replies = link.ask(("ACL", "LOAD"), ("CONFIG", "SET", "primaryauth", self._applied.signs_in_with))
             refused = next((reply for reply in replies if isinstance(reply, ErrorReply)), None)
             if refused is None:
                 try:
@@ -333,27 +343,27 @@ class ConfigSync:
             if refused is None:
                 return True
             self._write_passwords(before)
-            link.ask(("ACL", "LOAD"), ("CONFIG", "SET", "primaryauth", self._kept.signs_in_with))
-        self._say("password", f"the server refuses the changed password: {refused.text}", bad=True)
+            link.ask(("ACL", "LOAD"), ("CONFIG", "SET", "primaryauth", self._applied.signs_in_with))
+        self._log_once("password", f"the server refuses the changed password: {refused.text}", bad=True)
         return False
 
-    def _keep_signing_in(self, link: Link) -> None:
-        """Sets back with what the server signs in to its primary: without it a replica is never in sync again."""
-        ours = {"primaryauth": self._kept.signs_in_with}
+    def _restore_primary_auth(self, link: Link) -> None:
+        """Revert manual changes to `primaryauth` and `primaryuser`, without which a replica cannot reconnect."""
+        expected = {"primaryauth": self._applied.signs_in_with}
         if self._environment.architecture != CLUSTER:
-            ours["primaryuser"] = acl.replica_user(self._environment).encode()
-        for name, value in ours.items():
-            told = link.ask(("CONFIG", "GET", name))[0]
-            if isinstance(told, list) and value not in told:
+            expected["primaryuser"] = acl.replica_user(self._environment).encode()
+        for name, value in expected.items():
+            reply = link.ask(("CONFIG", "GET", name))[0]
+            if isinstance(reply, list) and value not in reply:
                 link.ask(("CONFIG", "SET", name, value))
                 self._runtime.log.warning(PART, f"set back what was changed by hand: {name}")
 
     def _write_passwords(self, passwords: Passwords) -> None:
-        self._kept.write_passwords(passwords)
+        self._applied.write_passwords(passwords)
         render.write(self._environment)
 
     def _missing(self, password: bytes) -> Collection[str]:
-        """The members that don't take it. One that did, at the address that it has, is not asked again."""
+        """Return the members that do not accept the password. A success is cached per member and address."""
         if self._confirmed[0] != password:
             self._confirmed = (password, set())
         confirmed = self._confirmed[1]
@@ -362,8 +372,8 @@ class ConfigSync:
 
         def takes(address: str) -> bool:
             try:
-                at, safely = (address, self._environment.client_port), secure(self._environment)
-                connected(*at, (password,), CONFIRM_S, secure=safely).close()
+                target, handshake = (address, self._environment.client_port), secure(self._environment)
+                connected(*target, (password,), CONFIRM_S, secure=handshake).close()
             except (OSError, MalformedReply):
                 return False
             return True
@@ -371,23 +381,23 @@ class ConfigSync:
         if not addresses:
             return ()
         with ThreadPoolExecutor(max_workers=8) as pool:
-            taken = list(pool.map(takes, addresses.values()))
-        confirmed.update(pair for pair, yes in zip(addresses.items(), taken, strict=True) if yes)
-        return [str(member) for member, yes in zip(addresses, taken, strict=True) if not yes]
+            results = list(pool.map(takes, addresses.values()))
+        confirmed.update(pair for pair, accepted in zip(addresses.items(), results, strict=True) if accepted)
+        return [str(member) for member, accepted in zip(addresses, results, strict=True) if not accepted]
 
-    # --- what is told ------------------------------------------------------------------------------------------------
+    # --- Logs and Events -----------------------------------------------------------------------------------------
 
-    def _say(self, about: str, line: str, *, bad: bool = False) -> None:
-        """One line in the log, unless it is what was last said of this."""
-        if self._told.get(about) != line:
-            self._told[about] = line
+    def _log_once(self, about: str, line: str, *, bad: bool = False) -> None:
+        """Log a line, unless it repeats the last line for the topic `about`."""
+        if self._last_logged.get(about) != line:
+            self._last_logged[about] = line
             (self._runtime.log.warning if bad else self._runtime.log.info)(PART, line)
 
     def _report(self, about: str, line: str) -> None:
-        """Also as an Event of the Pod, where `up` finds it. Values may stand in it: no setting here is secret."""
-        if self._told.get(about) == line:
+        """Log a warning and record it as a Pod Event for `pulumi up`. It may quote values, which are not secret."""
+        if self._last_logged.get(about) == line:
             return
-        self._say(about, line, bad=True)
+        self._log_once(about, line, bad=True)
         api = self._api
         if api is None:
             return
@@ -396,10 +406,10 @@ class ConfigSync:
             pod = {"apiVersion": "v1", "kind": "Pod", **api.get(path)}
             record(api, pod, kind=WARNING, reason=REFUSED_REASON, message=line, create_only=True)
         except KubeError as error:
-            self._say("event", f"the event could not be written: {error}", bad=True)
+            self._log_once("event", f"the event could not be written: {error}", bad=True)
 
 
-def _table(text: str) -> dict[str, str]:
+def _parse_string_map(text: str) -> dict[str, str]:
     try:
         return {str(name): str(value) for name, value in dict(json.loads(text)).items()}
     except ValueError:
