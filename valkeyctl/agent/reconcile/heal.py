@@ -1,4 +1,8 @@
-"""One reconcile of a cluster by an agent, with its status updates and Events."""
+"""One reconcile of a cluster by an agent, with its status updates and Events.
+
+An agent uses the same planner as `pulumi up`, with two restrictions: it never accepts data loss, and it only moves
+toward the state that `pulumi up` published. This module is slow to import, so it is loaded on demand.
+"""
 
 from __future__ import annotations
 
@@ -31,16 +35,23 @@ from valkeyctl.kube.pods import pod_facts
 from valkeyctl.kube.status import FailureDetails, InstanceStatus, Recorder, read_status, write_seen
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What every turn does beside healing: stop in time, and tell what was seen and done.
+# Cancellation, status updates and Events, shared by all topologies.
 
 LOOK_AGAIN_S = 2.0
-"""How often a turn sees whether the instance is still declared: one that is being destroyed isn't."""
+"""Seconds between checks that the desired state is unchanged. It disappears when the instance is destroyed."""
 SOURCE = "leader"
 
 
 @dataclass
 class ReconcileReporter:
-    """One turn under the Lease. `before` is the status as it was last told, `state` what is declared."""
+    """The discovery, cancellation and reporting of one reconcile under the Lease.
+
+    Attributes:
+        state: The desired state at the start of the reconcile.
+        declared: Reads the current desired state.
+        before: The instance's status as it was last read or written.
+        done: The descriptions of the completed steps.
+    """
 
     runtime: Runtime
     api: Api
@@ -54,82 +65,89 @@ class ReconcileReporter:
     _looked_at: float = field(default_factory=time.monotonic)
 
     def places(self) -> Mapping[Member, Endpoint]:
-        """Where the members are now. Asked for throughout the turn, and told to the other parts of this agent: who
-        leads learns addresses nowhere else, and its own server may wait for what one tells that has just moved.
+        """Return the members' current endpoints, and pass their addresses to the peer API client.
+
+        While the agent reconciles, this is its only source of addresses from the API server, and its startup gate may
+        be waiting for a peer whose address has just changed.
         """
-        found = self.directory()
-        self.runtime.peers.learn({member: endpoint.address for member, endpoint in found.items()})
-        return found
+        endpoints = self.directory()
+        self.runtime.peers.learn({member: endpoint.address for member, endpoint in endpoints.items()})
+        return endpoints
 
     @property
     def withheld(self) -> str:
-        """Why members are missed that may be well; "" where none are."""
+        """Return a message about members that an interrupted scale-in has hidden from this agent, or ""."""
         names = ", ".join(map(str, self.directory.withheld))
         return f"{names} may be well: a `pulumi up` was to take them out, and didn't get there." if names else ""
 
     def may_go_on(self) -> None:
-        """Raises where the work must stop: the agent ends, the Lease is lost or wished for, nothing is declared."""
+        """Raise if the reconcile must stop: on shutdown, a lost or requested Lease, or a changed desired state."""
         self.runtime.beat(SOURCE)
         if self.runtime.stopping.is_set():
             raise Interrupted("the agent is asked to end")
         self.lease.check()
         if time.monotonic() - self._looked_at >= LOOK_AGAIN_S:
-            now = self.declared()
+            current = self.declared()
             self._looked_at = time.monotonic()
-            if now != self.state:
+            if current != self.state:
                 raise Interrupted("it is not declared like this any more")
             self.lease.check()
 
     def progress(self, now: Progress) -> None:
-        """Tell what was done."""
+        """Log the newly completed steps and record them as Events."""
         self.done = now.done
         for step in now.new:
             (self.runtime.log.warning if step.step_type is TakeOver else self.runtime.log.info)(SOURCE, step.message)
             self._events().step(step.message, step.shards)
 
     def tell(self, seen: InstanceStatus, why_not: str, failure: str, *, begun: bool = False) -> None:
-        """Write what was seen into the status, and an Event where that is news. What can't be told stops nothing.
+        """Write the instance's status, and an Event if the phase or failure changed or steps were completed.
 
-        `seen` is the status as before with what was observed, `why_not` why it isn't Ready. A turn that is `begun` says
-        what is wrong; what was said of it before stays until it is known better.
+        A failure to write the status is logged and does not stop the reconcile.
+
+        Args:
+            seen: The previous status, updated with the observed state.
+            why_not: Why the instance is not Ready.
+            failure: Why the reconcile failed, or "".
+            begun: Whether the reconcile has only started. The previous failure is then kept until the outcome is known.
         """
         failure = self.before.failure if begun else failure
-        whose = self.before.failure_of if begun else self._who
+        failure_of = self.before.failure_of if begun else self._observer
         status = replace(
             seen,
             conditions=self._conditions(tuple(seen.conditions), failure),
             done=self.done or self.before.done,
             failure=failure,
-            failure_of=whose if failure else "",
+            failure_of=failure_of if failure else "",
             failure_details=self.before.failure_details if begun else FailureDetails(by_agent=True),
             observed_at="",
-            observer=self._who,
+            observer=self._observer,
         )
-        news = (status.phase, status.failure) != (self.before.phase, self.before.failure)
-        place = self.runtime.environment
+        changed = (status.phase, status.failure) != (self.before.phase, self.before.failure)
+        env = self.runtime.environment
         try:
-            write_seen(self.api, place.namespace, place.instance, status)
+            write_seen(self.api, env.namespace, env.instance, status)
         except KubeError as error:
             self.runtime.log.warning(SOURCE, f"the status could not be written: {error}")
-        if news or self.done:
+        if changed or self.done:
             bad = status.phase != Phase.READY
             text = failure or (why_not if bad else self._summary())
-            self._events().phase(status.phase, f"{self._who}: {text}", bad=bad)
+            self._events().phase(status.phase, f"{self._observer}: {text}", bad=bad)
         self.before = status
 
     def log(self, text: str) -> None:
-        """One line."""
+        """Log an informational line."""
         self.runtime.log.info(SOURCE, text)
 
     @property
-    def _who(self) -> str:
+    def _observer(self) -> str:
         return f"agent {self.runtime.environment.pod}"
 
     def _summary(self) -> str:
         return f"all is as declared again ({so_many(len(self.done), 'step')})" if self.done else "all is as declared"
 
     def _conditions(self, found: tuple[Condition, ...], failure: str) -> tuple[Condition, ...]:
-        """Those of Valkey, and where something is missing those of the Pods."""
+        """Return the Valkey conditions `found` plus the Pod conditions, and log Pod problems after a failure."""
         try:
             facts = pod_facts(self.directory, self.directory.members)
         except KubeError:
@@ -144,21 +162,16 @@ class ReconcileReporter:
                 workloads = self.directory.workloads()
             except KubeError:
                 workloads = []
-            place = self.runtime.environment
-            self._recorder = Recorder(self.api, place.namespace, place.instance, workloads, create_only=True)
+            env = self.runtime.environment
+            self._recorder = Recorder(self.api, env.namespace, env.instance, workloads, create_only=True)
         return self._recorder
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What the agent does whose turn it is: bring Valkey back to what is declared, and tell of it.
-#
-# With the very plan that `up` uses, and less freedom: never with consent to a loss of data, never towards anything that
-# `up` has not declared. Heavy: imported only when there is something to heal.
+# The reconcile of a cluster.
 
 TURN_S = 90.0
-"""So long a turn works at most; what isn't healed then is told, and tried again later. After a CLUSTER FORGET servers
-need a minute.
-"""
+"""Seconds after which a reconcile reports failure and is retried later. A `CLUSTER FORGET` ban lasts a minute."""
 
 
 def heal(
@@ -170,54 +183,60 @@ def heal(
     missing_since: Mapping[Member, float],
     dialer: Dialer | None = None,
 ) -> ReconcileResult:
-    """Heal and tell, while the Lease is held. `declared` reads what is declared now, `missing_since` is as for
-    `converge`, `dialer` how to get to servers (None: to their addresses, with the password that the own server takes).
+    """Reconcile the cluster and report the result. The caller must hold `lease`.
 
-    Errors: Interrupted, where it was stopped; those of the API, where nothing could be begun.
+    Args:
+        declared: Reads the current desired state.
+        missing_since: The monotonic time since which each member has been unreachable (see `converge`).
+        dialer: Connects to the servers. None connects directly, with the local server's password.
+
+    Raises:
+        Interrupted: The reconcile was canceled.
+        KubeError: The API server failed before the reconcile could begin.
     """
-    place = runtime.environment
-    # An `up` may have declared something else since the Lease was free.
-    state, before = declared(), read_status(api, place.namespace, place.instance)
+    env = runtime.environment
+    # `pulumi up` may have changed the desired state before this agent acquired the Lease.
+    state, before = declared(), read_status(api, env.namespace, env.instance)
     if state is None or (before is not None and before.destroying):
         return ReconcileResult(End.NOT_DECLARED, "" if state is None else "the instance is being destroyed")
     if not state.may_heal:
         return ReconcileResult(why_not(state))
     formed = state.spec.formed or bool(before and before.formed)
-    # Nobody has seen a plan of what an agent would move; it only ends what was begun.
+    # No operator has previewed an agent's plan, so an agent only finishes slot migrations that have already begun.
     spec = replace(state.spec, formed=formed, may_move=False)
-    reach = dialer or DirectDialer(Credentials(None, runtime.password().decode(), certificates(place)))
-    directory = NamedDirectory(api, place.namespace, place.instance, spec.members, state.port, partly=True)
-    attending = ReconcileReporter(runtime, api, lease, directory, state, declared, before or InstanceStatus(""))
-    return _Work(attending, spec, reach).heal(missing_since)
+    server_dialer = dialer or DirectDialer(Credentials(None, runtime.password().decode(), certificates(env)))
+    directory = NamedDirectory(api, env.namespace, env.instance, spec.members, state.port, partly=True)
+    reporter = ReconcileReporter(runtime, api, lease, directory, state, declared, before or InstanceStatus(""))
+    return _Work(reporter, spec, server_dialer).heal(missing_since)
 
 
 @dataclass
 class _Work:
-    """One turn's work under the Lease. `spec` is what is declared with what the status knows."""
+    """One reconcile under the Lease. `_spec` is the desired state, completed from the instance's status."""
 
     _attending: ReconcileReporter
     _spec: Spec
     _dialer: Dialer
 
     def heal(self, missing_since: Mapping[Member, float]) -> ReconcileResult:
-        attending = self._attending
-        view = observe(self._spec, attending.places(), self._dialer)
-        what = self._decide(self._spec, view)
-        if isinstance(what, Done):
-            if attending.before.phase != Phase.READY:
+        reporter = self._attending
+        view = observe(self._spec, reporter.places(), self._dialer)
+        next_plan = self._decide(self._spec, view)
+        if isinstance(next_plan, Done):
+            if reporter.before.phase != Phase.READY:
                 self._tell(view, "")
             return ReconcileResult(End.RIGHT)
-        lines = what.describe() if not isinstance(what, Blocked) else (what.reason,)
-        attending.log(f"to heal: {'; '.join(lines[:5])}")
+        lines = next_plan.describe() if not isinstance(next_plan, Blocked) else (next_plan.reason,)
+        reporter.log(f"to heal: {'; '.join(lines[:5])}")
         self._tell(view, "", begun=True)
         try:
             view = converge(
                 self._spec,
-                attending.places,
+                reporter.places,
                 self._dialer,
                 deadline_s=TURN_S,
-                progress=attending.progress,
-                may_go_on=attending.may_go_on,
+                progress=reporter.progress,
+                may_go_on=reporter.may_go_on,
                 missing_since=missing_since,
                 decide=self._decide,
             )
@@ -226,9 +245,9 @@ class _Work:
         except KubeError as error:
             return ReconcileResult(End.STOPPED, str(error))
         except ValkeyctlError as error:
-            seen = getattr(error, "view", None)
-            failure = f"{error.what.rstrip('.')}. {error.remedy} {attending.withheld}".rstrip()
-            self._tell(seen if isinstance(seen, View) else view, failure)
+            last_view = getattr(error, "view", None)
+            failure = f"{error.what.rstrip('.')}. {error.remedy} {reporter.withheld}".rstrip()
+            self._tell(last_view if isinstance(last_view, View) else view, failure)
             return ReconcileResult(End.NOT_HEALED, str(error))
         self._tell(view, "")
         return ReconcileResult(End.HEALED)
@@ -236,21 +255,21 @@ class _Work:
     def _decide(self, spec: Spec, view: View) -> Plan:
         directory = self._attending.directory
         if directory.withheld:
-            # They are waited for, however long it takes: they may be alive, and hold data.
+            # Members that this agent cannot see may be alive and hold data, so never take over from them.
             return plan(replace(spec, takeover_after_s=None), view)
         return plan(spec, with_blank(spec, view, directory))
 
     def _tell(self, view: View, failure: str, *, begun: bool = False) -> None:
-        found, before = report(self._spec, view), self._attending.before
-        # What a shard has that is leaving is seen by `up` alone, and a preview needs to know of it.
-        whole = not uncovered(found.layout)
+        observed, before = report(self._spec, view), self._attending.before
+        # Only `pulumi up` sees the slots of a departing shard. Previews need them, so keep the last complete layout.
+        complete = not uncovered(observed.layout)
         status = replace(
             before,
-            phase=str(found.phase),
-            conditions=found.conditions,
-            layout=describe_layout(found.layout) if whole else before.layout,
-            primaries=dict(found.primaries),
-            server_version=found.server_version or before.server_version,
-            formed=self._spec.formed or found.phase is Phase.READY,
+            phase=str(observed.phase),
+            conditions=observed.conditions,
+            layout=describe_layout(observed.layout) if complete else before.layout,
+            primaries=dict(observed.primaries),
+            server_version=observed.server_version or before.server_version,
+            formed=self._spec.formed or observed.phase is Phase.READY,
         )
-        self._attending.tell(status, found.condition("Ready").message, failure, begun=begun)
+        self._attending.tell(status, observed.condition("Ready").message, failure, begun=begun)

@@ -1,4 +1,8 @@
-"""The health check that triggers a reconcile, based only on the local server's state. Pure."""
+"""The health check that triggers a reconcile. Pure.
+
+The check uses only the local server's state, so an idle agent sends no requests. A failed check is only a trigger: the
+reconcile observes all members before it acts.
+"""
 
 from __future__ import annotations
 
@@ -12,27 +16,24 @@ from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.slots import SlotSet, union
 from valkeyctl.dataplane.view import NodeView, Peer, Role
 
-# Is something off? Judged by what the own server tells alone, so that an agent at rest asks nobody else.
-#
-# Pure. A judgement is only a suspicion: who acts on it looks at every member first, and does what the plan says.
-
 OFF_S = 1.0
-"""So long something has to be off before anybody acts: what servers settle among themselves they settle sooner."""
+"""Seconds for which a problem must persist before a reconcile. The servers resolve transient problems sooner."""
 TURN_S = 0.5
-"""The members try one after the other, so that they don't all ask the API server at once."""
+"""Seconds of delay per rank, so that the agents do not all contact the API server at once."""
 LATEST_TURN, ORDINAL_APART = 10, 4
-"""For members that know nobody, as all do that came back without their disks: the turns of those far from the first."""
+"""The maximum rank, and the rank step per ordinal, for a member that knows no peers, as after losing its disk."""
 SHORTEST_S, LONGEST_S = 5.0, 60.0
-"""How long a try that changed nothing is not repeated: it doubles from try to try, until the view changes."""
+"""The bounds of the retry backoff in seconds. It doubles with each attempt, and resets when the problems change."""
 
 
 @dataclass(frozen=True)
 class HealthResult:
-    """What the own server's view means.
+    """The result of a health check.
 
-    `troubles` say what is off, one line each, in words that stay the same as long as that does. `alive` are the members
-    that seem alive, this one among them; `role` is the own server's. Nothing is known (and `role` None) while the own
-    server doesn't tell.
+    Attributes:
+        troubles: One line per problem. The text stays the same while the problem persists.
+        alive: The members that appear to be alive, including this one.
+        role: The local server's role, or None if the server's state is unknown. The other fields are then empty.
     """
 
     troubles: tuple[str, ...] = ()
@@ -40,17 +41,17 @@ class HealthResult:
     role: Role | None = None
 
     def rank(self, member: Member) -> int:
-        """How many members that seem alive come before this one; where it knows nobody, by its own place alone."""
+        """Return the number of live members that sort before `member`, or a rank from its name if it knows no peer."""
         if not self.alive - {member}:
             return min(LATEST_TURN, member.shard + ORDINAL_APART * member.ordinal)
         return sum(1 for other in self.alive if other < member)
 
 
 def judge(environment: Environment, state: ServerState, declared: Collection[Member] = ()) -> HealthResult:
-    """What the last look at the own server means. `declared` are the instance's members, empty where not yet known."""
+    """Check the latest poll of the local server. `declared` lists the instance's members; empty if not known yet."""
     if not state.serving:
         return HealthResult()
-    place = Endpoint(
+    endpoint = Endpoint(
         environment.member,
         environment.pod,
         environment.host,
@@ -59,24 +60,24 @@ def judge(environment: Environment, state: ServerState, declared: Collection[Mem
         environment.bus_port,
     )
     try:
-        me = parse.node_view(place, (state.nodes, state.cluster_info, state.info))
+        node = parse.node_view(endpoint, (state.nodes, state.cluster_info, state.info))
     except (parse.StillLoading, ValueError, LookupError):
         return HealthResult()
     alive = {environment.member}
-    for peer in me.peers.values():
+    for peer in node.peers.values():
         member = environment.member_named(peer.host)
         if member is not None and is_alive(peer):
             alive.add(member)
-    return HealthResult(tuple(find_troubles(me, environment.member_named, declared)), frozenset(alive), me.role)
+    return HealthResult(tuple(find_troubles(node, environment.member_named, declared)), frozenset(alive), node.role)
 
 
 def is_alive(peer: Peer) -> bool:
-    """Whether the own server has an answer from a peer."""
+    """Return whether the local server is connected to the peer and flags it as neither failing nor in handshake."""
     return peer.linked and not (peer.failed or peer.suspect or peer.handshake)
 
 
 def find_troubles(me: NodeView, named: Callable[[str], Member | None], declared: Collection[Member]) -> Iterator[str]:
-    """What is off in a server's view, one line each. `named` tells which member a host name is."""
+    """Yield one line per problem in a node's view of the cluster. `named` maps a host name to its member."""
     if not me.state_ok:
         yield "the cluster's state is not ok"
     missing = SlotSet.all() - union((me.slots, *(peer.slots for peer in me.peers.values())))
@@ -86,25 +87,25 @@ def find_troubles(me: NodeView, named: Callable[[str], Member | None], declared:
         yield f"slots {', '.join(map(str, sorted({*me.migrating, *me.importing})))} are open"
     members = {peer.node_id: named(peer.host) for peer in me.peers.values()}
     for peer in sorted(me.peers.values(), key=lambda peer: (peer.host, peer.node_id)):
-        yield from _of_peer(peer, members[peer.node_id])
+        yield from _peer_problems(peer, members[peer.node_id])
     members[me.node_id] = me.member
-    yield from _of_members([member for member in members.values() if member is not None], declared)
-    yield from _of_roles(me, members)
+    yield from _membership_problems([member for member in members.values() if member is not None], declared)
+    yield from _role_problems(me, members)
 
 
-def _of_peer(peer: Peer, member: Member | None) -> Iterator[str]:
-    who = str(member or peer.host or f"node {peer.node_id[:8]}")
+def _peer_problems(peer: Peer, member: Member | None) -> Iterator[str]:
+    name = str(member or peer.host or f"node {peer.node_id[:8]}")
     if peer.handshake:
         yield "an introduction is under way"
     elif member is None:
-        yield f"{who} is nobody of this instance"
+        yield f"{name} is nobody of this instance"
     elif peer.failed:
-        yield f"{who} has failed"
+        yield f"{name} has failed"
     elif peer.suspect or not peer.linked or not peer.address:
-        yield f"{who} does not answer"
+        yield f"{name} does not answer"
 
 
-def _of_members(known: Collection[Member], declared: Collection[Member]) -> Iterator[str]:
+def _membership_problems(known: Collection[Member], declared: Collection[Member]) -> Iterator[str]:
     for member in sorted(set(known)):
         if sum(1 for other in known if other == member) > 1:
             yield f"{member} is known as two nodes"
@@ -114,7 +115,7 @@ def _of_members(known: Collection[Member], declared: Collection[Member]) -> Iter
         yield f"{member} is not known"
 
 
-def _of_roles(me: NodeView, members: dict[str, Member | None]) -> Iterator[str]:
+def _role_problems(me: NodeView, members: dict[str, Member | None]) -> Iterator[str]:
     if me.role is Role.REPLICA and (me.link is None or not me.link.up or me.link.syncing):
         yield "its link to its primary is not up"
     nodes = [(me.node_id, me.role, me.primary_id, me.slots)]
@@ -140,9 +141,9 @@ def _of_roles(me: NodeView, members: dict[str, Member | None]) -> Iterator[str]:
 
 @dataclass
 class HealthDebouncer:
-    """When to act on troubles: soon after they came, and ever less often while trying changes nothing.
+    """The schedule of reconciles: soon after a problem appears, then with exponential backoff.
 
-    Troubles that were told and then went away by themselves are acted on once more: somebody has to tell that, too.
+    If a reported problem resolves by itself, one more reconcile runs to update the instance's status.
     """
 
     _troubles: tuple[str, ...] = ()
@@ -150,33 +151,33 @@ class HealthDebouncer:
     _pause_s: float = SHORTEST_S
     _tried: float = float("-inf")
     fresh: bool = field(default=True)
-    """Whether nothing has been tried yet since the view changed last."""
+    """Whether no reconcile was attempted since the problems last changed."""
     _owes: bool = False
 
     def due(self, judgement: HealthResult, member: Member, now: float) -> bool:
-        """Whether to try now; to be asked at every look, with the monotonic clock's time.
+        """Return whether to reconcile now. Call it with every health check; `now` is the monotonic time.
 
-        A look at which the own server didn't tell says nothing: what was off then counts as off still.
+        A check without a reply from the local server leaves the known problems unchanged.
         """
         if judgement.role is None:
             return self._owes and now >= self._next
         if judgement.troubles != self._troubles:
             had_none, self._troubles = not self._troubles, judgement.troubles
             self._pause_s, self.fresh = SHORTEST_S, True
-            turn = now + OFF_S + TURN_S * judgement.rank(member)
-            # A view that keeps changing, as while others are at work, puts nothing off.
+            due_at = now + OFF_S + TURN_S * judgement.rank(member)
+            # Problems that keep changing, as during another agent's reconcile, must not postpone this one forever.
             self._next = (
-                turn if had_none or not self._troubles else min(self._next, max(turn, self._tried + SHORTEST_S / 2))
+                due_at if had_none or not self._troubles else min(self._next, max(due_at, self._tried + SHORTEST_S / 2))
             )
         return bool(self._troubles or self._owes) and now >= self._next
 
     def tried(self, now: float, *, well: bool) -> None:
-        """Somebody has tried: wait before it is tried again. `well`: all was found, or left, as it should be."""
+        """Record an attempt and back off. `well` is whether the attempt left nothing to fix or report."""
         self._owes = not well
         self._tried, self._next, self.fresh = now, now + self._pause_s, False
         self._pause_s = min(LONGEST_S, 2 * self._pause_s)
 
     def postpone(self, now: float, seconds: float) -> None:
-        """Somebody is at it: look again after so long."""
+        """Retry after `seconds`, because another process is reconciling."""
         self._owes = True
         self._next = now + seconds

@@ -1,4 +1,8 @@
-"""Acquisition and release of the reconcile Lease by an agent."""
+"""Acquisition and release of the reconcile Lease by an agent.
+
+The reconcile code is imported only once the Lease is held. That keeps the agents cheap while `pulumi up` creates an
+instance, when all of them see problems and none gets the Lease.
+"""
 
 from __future__ import annotations
 
@@ -18,11 +22,6 @@ from valkeyctl.kube.lock import AgentTurn, Lease, ensure_lease
 if TYPE_CHECKING:
     from valkeyctl.dataplane.client import Dialer
 
-# Whose turn it is: the agent's way to the instance's Lease, and back.
-#
-# Light but for what speaks to the API server: what heals is imported once the Lease is held. So an instance that is
-# just being made, whose agents all see that something is off while `up` is at it, costs them next to nothing.
-
 API_PATIENCE_S = 2.0
 
 
@@ -31,10 +30,12 @@ State = TypeVar("State", bound=Declared)
 
 @dataclass(frozen=True)
 class Held(Generic[State]):
-    """What a turn works with while the Lease is held.
+    """The context of a reconcile that holds the Lease.
 
-    `declared` reads what is declared now, `missing_since` is as for `converge`, `dialer` how to get to servers
-    (None: to their addresses, with the password that the own server takes).
+    Attributes:
+        declared: Reads the current desired state.
+        missing_since: The monotonic time since which each member has been unreachable (see `converge`).
+        dialer: Connects to the servers. None connects directly, with the local server's password.
     """
 
     runtime: Runtime
@@ -47,17 +48,19 @@ class Held(Generic[State]):
 
 @dataclass(frozen=True)
 class Duty(Generic[State]):
-    """What turns are about: how what is declared is read (API, namespace, instance), and how it is brought about.
+    """The topology-specific functions of a reconcile.
 
-    `heal` raises Interrupted, where it was stopped, and the errors of the API, where nothing could be begun.
+    Attributes:
+        read: Reads the desired state, given the API client, the namespace and the instance's name.
+        heal: Reconciles. Raises Interrupted if canceled, and KubeError if the API server fails before it begins.
     """
 
     read: Callable[[Api, str, str], State | None]
     heal: Callable[[Held[State]], ReconcileResult]
 
 
-def _heal_a_cluster(held: Held[DeclaredState]) -> ReconcileResult:
-    from valkeyctl.agent.reconcile.heal import heal  # noqa: PLC0415 - heavy, see above
+def _reconcile_cluster(held: Held[DeclaredState]) -> ReconcileResult:
+    from valkeyctl.agent.reconcile.heal import heal  # noqa: PLC0415 - slow import
 
     return heal(
         held.runtime,
@@ -69,35 +72,35 @@ def _heal_a_cluster(held: Held[DeclaredState]) -> ReconcileResult:
     )
 
 
-CLUSTER_DUTY = Duty(read_declared, _heal_a_cluster)
+CLUSTER_DUTY = Duty(read_declared, _reconcile_cluster)
 
 
 class ReconcileLock(Generic[State]):
-    """Takes turns; knows from one to the next what it has seen of the Lease and what is declared."""
+    """A runner of reconciles under the Lease. It remembers the Lease and the desired state between attempts."""
 
     def __init__(self, runtime: Runtime, api: Api, duty: Duty[State], *, dialer: Dialer | None = None) -> None:
-        """`dialer` as for `heal`."""
+        """Create the lock without acquiring it. `dialer` is as for `Held`."""
         self._duty = duty
         self._runtime = runtime
-        place = runtime.environment
+        env = runtime.environment
         self._api = api.patient(API_PATIENCE_S)
-        self._lease = AgentTurn(api, place.namespace, place.instance, pod=place.pod)
+        self._lease = AgentTurn(api, env.namespace, env.instance, pod=env.pod)
         self._dialer = dialer
         self.declared: State | None = None
-        """What was declared when that was read last."""
+        """The desired state as it was last read."""
 
     def take(self, *, after_others: bool, missing_since: Mapping[Member, float]) -> ReconcileResult:
-        """Take the Lease if it is free, heal, tell, and give it back. Never waits for a holder.
+        """Acquire the Lease if it is free, reconcile, and release it. Never waits for another holder.
 
-        `after_others` as for the Lease, `missing_since` as for `converge`. Errors: those of the API, where nothing
-        could be begun.
+        `after_others` is as for `AgentTurn.take`, and `missing_since` as for `Held`. Raises KubeError if the API server
+        fails before the reconcile begins.
         """
-        # Before the Lease: an instance that isn't declared yet, or any more, is left alone without a write.
+        # Check before acquiring the Lease, so that an instance without a desired state causes no write.
         state = self._read_declared()
         if state is None or not state.may_heal:
             return ReconcileResult(why_not(state))
         if self._runtime.environment.member not in state.members:
-            # Its shard is new and not declared yet, or leaving: what becomes of it is for `up`, or for the others.
+            # This member's shard is being added or removed. Leave it to `pulumi up` or the other agents.
             return ReconcileResult(End.LEAVING)
         lease = self._take_lease(state.owner, after_others=after_others)
         if lease is None:
@@ -112,15 +115,15 @@ class ReconcileLock(Generic[State]):
             lease.release()
 
     def _take_lease(self, owner: str, *, after_others: bool) -> Lease | None:
-        """As `AgentTurn.take`; a Lease that somebody has deleted is made anew first."""
+        """Call `AgentTurn.take`, and recreate the Lease if it was deleted."""
         try:
             return self._lease.take(after_others=after_others)
         except ApiNotFound:
-            place = self._runtime.environment
-            ensure_lease(self._api, place.namespace, place.instance, owner, architecture=place.architecture)
+            env = self._runtime.environment
+            ensure_lease(self._api, env.namespace, env.instance, owner, architecture=env.architecture)
             return self._lease.take(after_others=after_others)
 
     def _read_declared(self) -> State | None:
-        place = self._runtime.environment
-        self.declared = self._duty.read(self._api, place.namespace, place.instance)
+        env = self._runtime.environment
+        self.declared = self._duty.read(self._api, env.namespace, env.instance)
         return self.declared

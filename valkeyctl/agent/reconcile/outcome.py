@@ -10,7 +10,7 @@ from valkeyctl.dataplane.model import Member
 
 
 class End(Enum):
-    """How a turn ended."""
+    """The outcome of a reconcile attempt. The values are log messages."""
 
     RIGHT = "all is as declared"
     HEALED = "all is as declared again"
@@ -26,44 +26,44 @@ class End(Enum):
 
     @property
     def settled(self) -> bool:
-        """Whether there is nothing more to tell: all is well, or it is for others to say what is not."""
+        """Return whether this agent has nothing left to report: the instance is healthy, or not its responsibility."""
         return self not in (End.HELD, End.STOPPED, End.NOT_HEALED)
 
 
 @dataclass(frozen=True)
 class ReconcileResult:
-    """How a turn ended, and why in a sentence ("" where the end says it all)."""
+    """The outcome of a reconcile attempt, with an optional explanation in `why`."""
 
     end: End
     why: str = ""
 
 
 class Declared(Protocol):
-    """What is declared of an instance, as far as a turn goes by it."""
+    """The fields of the desired state that decide whether an agent may reconcile."""
 
     @property
     def owner(self) -> str:
-        """Whose instance it is."""
+        """Return the identity of the stack that owns the instance."""
         ...
 
     @property
     def may_heal(self) -> bool:
-        """Whether agents may do anything about what differs from it."""
+        """Return whether agents may reconcile the instance."""
         ...
 
     @property
     def paused(self) -> bool:
-        """Whether no member is to run."""
+        """Return whether the instance is paused, so that no member should run."""
         ...
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """Every declared member."""
+        """Return all members in the spec."""
         ...
 
 
 def why_not(state: Declared | None) -> End:
-    """How a turn ends at once where agents may not heal."""
+    """Return the outcome for a desired state that is missing or does not allow agents to reconcile."""
     if state is None:
         return End.NOT_DECLARED
     return End.PAUSED if state.paused else End.SWITCHED_OFF
