@@ -16,57 +16,65 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.parse import ANNOUNCED
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Keeps the own server open to its Sentinels while their password changes. See `admission`.
+# Rotation of the Sentinel user's password on the local server. See `config.acl.wanted`.
 
 SENTINEL_USER_POLL_S = 5.0
 
 
 class SentinelUserSync:
-    """`run` is its thread, `look` one step of it."""
+    """The loop that keeps the local server accessible to the Sentinels while their password changes."""
 
     def __init__(
         self, place: Environment, own_server: Callable[[], Link], all_have_it: Callable[[], bool], log: Log
     ) -> None:
-        """`own_server` gives a signed-in connection, or raises OSError or MalformedReply. `all_have_it` asks whether
-        every declared Sentinel takes the password that is mounted.
+        """Create the loop.
+
+        Args:
+            own_server: Returns an authenticated connection, or raises OSError or MalformedReply.
+            all_have_it: Checks whether every Sentinel in the spec accepts the mounted password.
         """
-        self._place, self._own_server, self._all_have_it, self._log = place, own_server, all_have_it, log
+        self._environment, self._own_server, self._all_sentinels_updated, self._log = (
+            place,
+            own_server,
+            all_have_it,
+            log,
+        )
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Look until `stopping` is set."""
+        """Call `look` periodically until `stopping` is set."""
         while not stopping.wait(SENTINEL_USER_POLL_S):
             beat()
-            with suppress(OSError):  # a volume that fails for a moment
+            with suppress(OSError):  # A transient volume error is retried on the next pass.
                 self.look()
 
     def look(self) -> None:
-        """Take a changed password beside the former ones, and drop those when no Sentinel needs them any more.
+        """Add a changed password to the accepted ones, and drop the old ones once no Sentinel needs them.
 
         Raises OSError.
         """
-        told, wanted = acl.told(self._place), acl.wanted(self._place)
-        if wanted != told:
+        applied, wanted = acl.told(self._environment), acl.wanted(self._environment)
+        if wanted != applied:
             if self._tell():
-                acl.note(self._place, wanted)
+                acl.note(self._environment, wanted)
                 self._log.info(
                     "sentinels", "the server takes the Sentinels' changed password, and the former ones for now"
                 )
-        elif len(told) > 1 and self._all_have_it():
-            # What is written for the server follows from what is noted.
-            acl.note(self._place, told[:1])
+        elif len(applied) > 1 and self._all_sentinels_updated():
+            # Record first, because the ACL file is rendered from the recorded hashes.
+            acl.note(self._environment, applied[:1])
             if self._tell():
                 self._log.info("sentinels", "all Sentinels have the changed password; the former is taken no more")
             else:
-                acl.note(self._place, told)
+                acl.note(self._environment, applied)
 
     def _tell(self) -> bool:
-        """Have the server read its users anew; whether it did."""
+        """Render the ACL file, run `ACL LOAD`, and return whether both succeeded."""
         try:
             with self._own_server() as link:
-                render.write(self._place)
+                render.write(self._environment)
                 reply = link.ask(("ACL", "LOAD"))[0]
         except (OSError, MalformedReply, render.NotRendered):
-            return False  # it is away: it starts with what is to be taken then
+            return False  # A server that is down gets the current passwords when it starts.
         if isinstance(reply, ErrorReply):
             self._log.warning("sentinels", f"the server refuses the users that it is to have: {reply.text}")
             return False
@@ -74,16 +82,16 @@ class SentinelUserSync:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Introduces the user that replicas sign in as (ADR 0013) to a primary that doesn't know it.
+# Repair of the replication user (ADR 0013) on the primary.
 #
-# This repairs an `ACL DELUSER` on the primary. Otherwise its replicas could never authenticate again, and a rolling
-# update, which replaces the primary last, could not proceed.
+# After an `ACL DELUSER` on the primary, its replicas could never authenticate again, and a rolling update, which
+# replaces the primary last, could not proceed.
 
 REPLICATION_USER_POLL_S = 1.0
 
 
 class ReplicationUserSync:
-    """`run` is its thread, `look` one step of it."""
+    """The loop in which a disconnected replica's agent recreates the replication user on the primary."""
 
     def __init__(
         self,
@@ -93,37 +101,46 @@ class ReplicationUserSync:
         server_at: Callable[[str, int], Link],
         log: Log,
     ) -> None:
-        """`server_at` gives a connection to a server, signed in as the default user, or raises OSError."""
-        self._place, self._watch, self._member_at, self._server_at, self._log = place, watch, member_at, server_at, log
+        """Create the loop. `server_at` returns a connection as the `default` user, or raises OSError."""
+        self._environment, self._watch, self._member_at, self._server_at, self._log = (
+            place,
+            watch,
+            member_at,
+            server_at,
+            log,
+        )
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Look until `stopping` is set."""
+        """Call `look` periodically until `stopping` is set."""
         while not stopping.wait(REPLICATION_USER_POLL_S):
             beat()
             self.look()
 
     def look(self) -> None:
-        """Where the own server has no link to its primary, see that this one knows the user. Never raises."""
+        """Create the user on the primary if the replication link is down and the user is missing.
+
+        Connection errors are ignored.
+        """
         live = of_dataset(self._watch.state)
         if live is None or live.upstream is None or live.link_up:
             return
         primary = self._member_at(live.upstream.host)
-        if primary in (None, self._place.member):
+        if primary in (None, self._environment.member):
             return
         try:
-            # By the name that the own server connects to: an agent may not know the address yet.
+            # Use the host name that the local server uses, since the agent may not know the address yet.
             with self._server_at(live.upstream.host, live.upstream.port) as link:
-                self._introduce(primary, link)
+                self._ensure_user(primary, link)
         except (OSError, MalformedReply):
-            pass  # it is away, or somebody else's, or it will be asked again
+            pass  # The server is down or belongs to another instance. The next pass retries.
 
-    def _introduce(self, primary: Member, link: Link) -> None:
-        user = acl.replica_user(self._place)
-        known, announced = link.ask(("ACL", "GETUSER", user), ANNOUNCED)
-        # Who has the address by now may be another instance's server, with the same password.
-        if known or not isinstance(announced, list) or self._place.host_of(primary).encode() not in announced:
+    def _ensure_user(self, primary: Member, link: Link) -> None:
+        user = acl.replica_user(self._environment)
+        existing, announced = link.ask(("ACL", "GETUSER", user), ANNOUNCED)
+        # Verify the announced name: another instance with the same password may have reused the address.
+        if existing or not isinstance(announced, list) or self._environment.host_of(primary).encode() not in announced:
             return
-        rule = acl.replica_rule(AppliedConfig(self._place.run).passwords)
+        rule = acl.replica_rule(AppliedConfig(self._environment.run).passwords)
         reply = link.ask(("ACL", "SETUSER", user, *rule))[0]
         if isinstance(reply, ErrorReply):
             self._log.warning("replication", f"{primary} refuses to know {user}: {reply.text}")

@@ -12,43 +12,45 @@ from valkeyctl.kube.desired_state import KEY, DeclaredDataset, parse_declared_da
 
 
 class DesiredStateCache:
-    """From any thread. What the API server told last counts for more than a mount, which may be a minute old; a mount
-    that has changed since then is newer.
+    """The latest known desired state of a replication group. Thread-safe.
+
+    A copy from the API server takes precedence over the mounted file, which may be a minute old, until that file
+    changes.
     """
 
     def __init__(self, environment: Environment, addresses: Callable[[], Mapping[Member, str]]) -> None:
-        """`addresses` are where the other members are, as far as is known."""
+        """Create an empty cache. `addresses` returns the known addresses of the other members."""
         self._environment = environment
         self._addresses = addresses
-        self._told: DeclaredDataset | None = None
-        self._mounted_then: DeclaredDataset | None = None
+        self._from_api: DeclaredDataset | None = None
+        self._mounted_at_read: DeclaredDataset | None = None
         self.empty = False
-        """Whether the dataset held no key when that was last known, as the status told when somebody last asked."""
+        """Whether the instance's status, when last read, reported a dataset without keys."""
 
     def learn(self, declared: DeclaredDataset | None) -> None:
-        """Take over what the API server told; nothing is learned where it told that nothing is declared."""
+        """Store a desired state that was read from the API server. None is ignored."""
         if declared is not None:
-            self._told, self._mounted_then = declared, self._mounted()
+            self._from_api, self._mounted_at_read = declared, self._read_mounted()
 
     @property
     def declared(self) -> DeclaredDataset | None:
-        """What is declared, as far as is known."""
-        mounted = self._mounted()
-        return mounted if self._told is None or mounted not in (None, self._mounted_then) else self._told
+        """Return the latest known desired state, or None if there is none."""
+        mounted = self._read_mounted()
+        return mounted if self._from_api is None or mounted not in (None, self._mounted_at_read) else self._from_api
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """The declared members; none where that isn't known."""
+        """Return the members in the spec, or none if the spec is unknown."""
         declared = self.declared
         return declared.members if declared is not None else ()
 
     @property
     def others(self) -> tuple[Member, ...]:
-        """The declared members but this one."""
+        """Return the members in the spec other than this one."""
         return tuple(member for member in self.members if member != self._environment.member)
 
     def member_at(self, host: str) -> Member | None:
-        """Whose host name or address something is; None for a stranger's."""
+        """Return the member with this host name or IP address, or None if it is foreign."""
         named = self._environment.member_named(host)
         if named is not None:
             return named
@@ -57,10 +59,10 @@ class DesiredStateCache:
         return next((member for member, address in self._addresses().items() if address == host), None)
 
     def named_by(self, found: SentinelQuorum) -> Member | None:
-        """The member that the Sentinels' newest configuration names; None where it isn't sure, or a stranger's."""
+        """Return the primary in the Sentinels' newest configuration, or None if it is uncertain or foreign."""
         return self.member_at(found.named.host) if found.is_sure and found.named is not None else None
 
-    def _mounted(self) -> DeclaredDataset | None:
+    def _read_mounted(self) -> DeclaredDataset | None:
         try:
             text = self._environment.declared.read_text()
             return parse_declared_dataset({"data": {KEY: text}}, self._environment.instance)

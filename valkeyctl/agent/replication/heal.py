@@ -1,4 +1,9 @@
-"""One reconcile of a replication group and its Sentinels by an agent."""
+"""One reconcile of a replication group and its Sentinels by an agent.
+
+An agent uses the same planner as `pulumi up`, but never accepts data loss and never plans a switchover of the servers.
+If a Lease or Sentinels select the primary, every pass reads their current choice. This module is slow to import, so it
+is loaded on demand.
+"""
 
 from __future__ import annotations
 
@@ -41,87 +46,91 @@ from valkeyctl.kube.replication import EndpointUpdater, endpoints_condition, wan
 from valkeyctl.kube.status import InstanceStatus, read_status
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Where neither a Lease nor Sentinels decide, nobody stops a primary that can't be reached. So agents promote no other.
+# Split-brain protection in the manual failover mode.
 #
-# That one may take writes still, behind a cut network: only a person, who runs `up`, can tell.
+# Without a Lease or Sentinels, nothing fences an unreachable primary, which may still accept writes behind a network
+# partition. So agents do not replace it; that takes an operator who runs `pulumi up`.
 
 
 def hold_back(
     what: Plan[Action], spec: ReplicationSpec, view: ReplicationView, dying: Collection[Member] = ()
 ) -> Plan[Action]:
-    """The plan without a promotion, while a member that may be the primary doesn't answer. Pure.
+    """Remove promotions from the plan while a member that may be the primary is unreachable. Pure.
 
-    `dying`: those whose Pod is about to go, and whose server may still run.
+    `dying` lists the members whose Pod is terminating and whose server may still be running.
     """
     if not isinstance(what, Round):
         return what
     heirs = [step for step in what.actions if isinstance(step, Promote)]
-    unseen = _unseen(ReplicationState(spec, view), dying) if heirs else []
-    if not unseen:
+    unreachable = _unreachable_primaries(ReplicationState(spec, view), dying) if heirs else []
+    if not unreachable:
         return what
-    names = " and ".join(map(str, unseen))
-    left = Blocked(
+    names = " and ".join(map(str, unreachable))
+    refusal = Blocked(
         f"{heirs[0].member} could be the primary, but {names} may still be it, and nobody could stop that: agents fail "
         "over only with `automaticFailover`",
         "Run `pulumi up`, which promotes it.",
         (heirs[0].member,),
     )
-    blocked = together([left, *([what.blocked] if what.blocked else [])])
+    blocked = together([refusal, *([what.blocked] if what.blocked else [])])
     actions = tuple(step for step in what.actions if step not in heirs)
     return Round(actions, what.waits, blocked) if actions or what.waits else blocked
 
 
-def _unseen(k: ReplicationState, dying: Collection[Member]) -> list[Member]:
-    """Who doesn't answer, of those that are known to have been the primary; of all, where nothing is known of that.
+def _unreachable_primaries(k: ReplicationState, dying: Collection[Member]) -> list[Member]:
+    """Return the unreachable members that are known former primaries, or all of them if none is known.
 
-    A Pod that is gone isn't among them: Kubernetes forgets none before its node has said that it ended.
+    A deleted Pod does not count, because Kubernetes removes a Pod only after its node has confirmed that it stopped.
     """
-    known = {above for member, above in k.upstream_of.items() if above not in (None, member)}
+    known = {upstream for member, upstream in k.upstream_of.items() if upstream not in (None, member)}
     if k.spec.last_primary is not None:
         known.add(Member(0, k.spec.last_primary))
-    silent = {member for member, outcome in k.view.missing.items() if isinstance(outcome, Unreachable)}
-    silent |= k.view.missing.keys() & set(dying)
-    return sorted(member for member in silent if not known or member in known)
+    unreachable = {member for member, outcome in k.view.missing.items() if isinstance(outcome, Unreachable)}
+    unreachable |= k.view.missing.keys() & set(dying)
+    return sorted(member for member in unreachable if not known or member in known)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What the agent of a dataset does whose turn it is: bring Valkey back to what is declared, and tell of it.
-#
-# With the very plan that `up` uses, and less freedom: never with consent to a loss of data, never a handover. Where
-# somebody else decides who the primary is, that is asked anew at every look. Heavy: imported only when there is
-# something to heal.
+# The reconcile of a replication group.
 
 TURN_S = 60.0
-"""So long a turn works at most; what isn't healed then is told, and tried again later."""
+"""Seconds after which a reconcile reports failure and is retried later."""
 BESIDES_S = 10.0
-"""The same for what is left to do besides, where the dataset itself can't be healed."""
+"""Seconds allowed for reconciling the Sentinels after the reconcile of the servers has failed."""
 SHARD = "s0"
-"""The dataset among the primaries of a status."""
+"""The key of the replication group in `InstanceStatus.primaries`."""
 
 
 class Besides(Protocol):
-    """What else has to be as declared for the dataset to be Ready: what its Sentinels monitor."""
+    """The Sentinels' part of a reconcile. They must match the spec for the replication group to be Ready."""
 
     def look(self, state: DeclaredDataset, attending: ReconcileReporter) -> SentinelReport:
-        """What was found. Changes nothing."""
+        """Observe the Sentinels without changing anything."""
         ...
 
     def heal(
         self, state: DeclaredDataset, attending: ReconcileReporter, primary: Member | None, deadline_s: float
     ) -> SentinelReport:
-        """Bring it about; what was found in the end. `primary` is what the servers say. Raises as `converge`."""
+        """Reconcile the Sentinels and return the final report. Raises as `converge`.
+
+        `primary` is the primary according to the servers.
+        """
         ...
 
 
 @dataclass(frozen=True)
 class Way:
-    """How a dataset is healed, by who decides who its primary is.
+    """The behavior of a reconcile that depends on the failover mode.
 
-    `primary` tells it now (None: nobody keeps it, or it isn't known), and `asked` the same by a word that is asked for
-    now, None while it is being decided. Nobody is promoted while `decided_elsewhere`.
-    `hands_off`: nor is anybody's role changed. `unfenced`: nobody stops a primary that can't be reached. `due` asks
-    agents how far replicas must have come (see `ReplicationView`). `besides` is what else is looked at. `learn` is told
-    what is declared.
+    Attributes:
+        primary: Returns the last known primary, or None if it is unknown or the mode does not track one.
+        asked: Like `primary`, but queries the Sentinels first. Returns None during their failover.
+        decided_elsewhere: Returns whether a Lease or Sentinels select the primary, rather than the reconcile.
+        hands_off: Whether the reconcile must not promote, demote or switch over any member.
+        unfenced: Whether nothing stops an unreachable primary from accepting writes.
+        learn: Receives the desired state that the reconcile has read.
+        due: Queries the agents for the offsets that replicas must have reached (see `ReplicationView`).
+        besides: The Sentinels, if there are any.
     """
 
     primary: Callable[[], Member | None]
@@ -135,18 +144,19 @@ class Way:
 
 
 def heal(held: Held[DeclaredDataset], way: Way) -> ReconcileResult:
-    """Heal and tell, while the Lease is held. Errors: Interrupted, where it was stopped; those of the API, where
-    nothing could be begun.
+    """Reconcile the replication group and report the result, while the Lease is held.
+
+    Raises Interrupted if the reconcile is canceled, and KubeError if the API server fails before it begins.
     """
-    place = held.runtime.environment
-    # An `up` may have declared something else since the Lease was free.
-    state, before = held.declared(), read_status(held.api, place.namespace, place.instance)
+    env = held.runtime.environment
+    # `pulumi up` may have changed the desired state before this agent acquired the Lease.
+    state, before = held.declared(), read_status(held.api, env.namespace, env.instance)
     way.learn(state)
     if state is None or (before is not None and before.destroying):
         return ReconcileResult(End.NOT_DECLARED, "" if state is None else "the instance is being destroyed")
     if not state.may_heal:
         return ReconcileResult(why_not(state))
-    if not _is_of(place, state):
+    if not _has_declared_mode(env, state):
         return ReconcileResult(End.OUTDATED)
     formed = state.formed or bool(before and before.formed)
     spec = ReplicationSpec(
@@ -158,30 +168,28 @@ def heal(held: Held[DeclaredDataset], way: Way) -> ReconcileResult:
         empty=bool(before and before.empty),
         patience_s=PATIENCE_S,
     )
-    family = "IPv6" if ":" in place.address else "IPv4"
+    family = "IPv6" if ":" in env.address else "IPv4"
     for name in ensure_endpoints(
-        held.api, place.namespace, place.instance, state.owner, architecture=state.architecture, family=family
+        held.api, env.namespace, env.instance, state.owner, architecture=state.architecture, family=family
     ):
         held.runtime.log.warning(SOURCE, f"the EndpointSlice {name} was deleted, and is made anew")
-    directory = NamedDirectory(held.api, place.namespace, place.instance, spec.members, state.port, partly=True)
-    attending = ReconcileReporter(
+    directory = NamedDirectory(held.api, env.namespace, env.instance, spec.members, state.port, partly=True)
+    reporter = ReconcileReporter(
         held.runtime, held.api, held.lease, directory, state, held.declared, before or InstanceStatus("")
     )
-    dialer = held.dialer or DirectDialer(Credentials(None, held.runtime.password().decode(), certificates(place)))
-    guide = EndpointUpdater(held.api, place.namespace, place.instance, attending.log)
-    return _Work(attending, state, spec, dialer, way, guide).heal(held.missing_since)
+    dialer = held.dialer or DirectDialer(Credentials(None, held.runtime.password().decode(), certificates(env)))
+    endpoint_updater = EndpointUpdater(held.api, env.namespace, env.instance, reporter.log)
+    return _Work(reporter, state, spec, dialer, way, endpoint_updater).heal(held.missing_since)
 
 
-def _is_of(place: Environment, state: DeclaredDataset) -> bool:
-    """Whether this Pod was made for what is declared: while an instance is moved to another way of deciding who its
-    primary is, its former Pods stand still.
-    """
-    mine = (place.architecture, place.automatic_failover_s is not None)
-    return mine == (state.architecture, state.automatic_failover_s is not None)
+def _has_declared_mode(place: Environment, state: DeclaredDataset) -> bool:
+    """Return whether this Pod has the failover mode of the spec. While the mode changes, old Pods must not act."""
+    pod_mode = (place.architecture, place.automatic_failover_s is not None)
+    return pod_mode == (state.architecture, state.automatic_failover_s is not None)
 
 
 def _last_primary(before: InstanceStatus | None, state: DeclaredDataset) -> int | None:
-    """Who was the primary when somebody last saw all of it; None where that isn't known, or isn't declared any more."""
+    """Return the ordinal of the primary in the status, or None if it is unknown or no longer in the spec."""
     pod = "" if before is None else before.primaries.get(SHARD, "")
     ordinal = pod.rpartition("-")[2]
     return int(ordinal) if ordinal.isdigit() and int(ordinal) <= state.replicas else None
@@ -189,7 +197,7 @@ def _last_primary(before: InstanceStatus | None, state: DeclaredDataset) -> int 
 
 @dataclass
 class _Work:
-    """One turn's work under the Lease."""
+    """One reconcile under the Lease."""
 
     _attending: ReconcileReporter
     _state: DeclaredDataset
@@ -199,129 +207,135 @@ class _Work:
     _guide: EndpointUpdater
 
     def heal(self, missing_since: Mapping[Member, float]) -> ReconcileResult:
-        attending, way = self._attending, self._way
-        view = observe(self._spec, attending.places(), self._dialer)
-        what = self._decide(self._spec, view)
-        besides = way.besides.look(self._state, attending) if way.besides else None
-        if isinstance(what, Done) and (besides is None or besides.ready):
-            if attending.before.phase != Phase.READY:
-                self._tell(view, "", besides)
+        reporter, mode = self._attending, self._way
+        view = observe(self._spec, reporter.places(), self._dialer)
+        next_plan = self._decide(self._spec, view)
+        sentinels = mode.besides.look(self._state, reporter) if mode.besides else None
+        if isinstance(next_plan, Done) and (sentinels is None or sentinels.ready):
+            if reporter.before.phase != Phase.READY:
+                self._tell(view, "", sentinels)
             return ReconcileResult(End.RIGHT)
-        lines = what.describe() if isinstance(what, Round) else (what.reason,) if isinstance(what, Blocked) else ()
-        amiss = [one.message for one in besides.conditions if one.message] if besides else []
-        attending.log(f"to heal: {'; '.join([*lines, *amiss][:5])}")
-        self._tell(view, "", besides, begun=True)
+        lines = (
+            next_plan.describe()
+            if isinstance(next_plan, Round)
+            else (next_plan.reason,)
+            if isinstance(next_plan, Blocked)
+            else ()
+        )
+        problems = [condition.message for condition in sentinels.conditions if condition.message] if sentinels else []
+        reporter.log(f"to heal: {'; '.join([*lines, *problems][:5])}")
+        self._tell(view, "", sentinels, begun=True)
         try:
             view = converge(
                 self._spec,
-                attending.places,
+                reporter.places,
                 self._dialer,
                 deadline_s=TURN_S,
-                progress=attending.progress,
-                may_go_on=attending.may_go_on,
+                progress=reporter.progress,
+                may_go_on=reporter.may_go_on,
                 missing_since=missing_since,
                 decide=self._decide,
             )
-            besides = self._heal_besides(view, besides, TURN_S)
+            sentinels = self._reconcile_sentinels(view, sentinels, TURN_S)
         except Interrupted:
             raise
         except KubeError as error:
             return ReconcileResult(End.STOPPED, str(error))
         except ValkeyctlError as error:
-            seen = getattr(error, "view", None)
-            view = seen if isinstance(seen, ReplicationView) else view
-            failure = f"{error.what.rstrip('.')}. {error.remedy} {attending.withheld}".rstrip()
-            if seen is view:
-                # A member that stays away keeps nobody from watching the others.
+            last_view = getattr(error, "view", None)
+            view = last_view if isinstance(last_view, ReplicationView) else view
+            failure = f"{error.what.rstrip('.')}. {error.remedy} {reporter.withheld}".rstrip()
+            if last_view is view:
+                # One unreachable member must not keep the Sentinels from monitoring the others.
                 with suppress(errors.Blocked, errors.DeadlineExceeded):
-                    besides = self._heal_besides(view, besides, BESIDES_S)
-            self._tell(view, failure, besides)
+                    sentinels = self._reconcile_sentinels(view, sentinels, BESIDES_S)
+            self._tell(view, failure, sentinels)
             return ReconcileResult(End.NOT_HEALED, str(error))
-        self._tell(view, "", besides)
+        self._tell(view, "", sentinels)
         return ReconcileResult(End.HEALED)
 
-    def _heal_besides(
+    def _reconcile_sentinels(
         self, view: ReplicationView, besides: SentinelReport | None, deadline_s: float
     ) -> SentinelReport | None:
         if self._way.besides is None or (besides is not None and besides.ready and deadline_s < TURN_S):
             return besides
-        found = decide_primary(ReplicationState(self._now(self._spec), view)).primary
-        primary = None if found is None else found.member
+        elected = decide_primary(ReplicationState(self._with_current_primary(self._spec), view)).primary
+        primary = None if elected is None else elected.member
         return self._way.besides.heal(self._state, self._attending, primary, deadline_s)
 
     def _decide(self, spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
-        """The plan by who is the primary now; and clients are led there."""
-        spec = self._now(replace(spec, last_primary=self._spec.last_primary))
+        """Plan the next pass for the current primary, and update the EndpointSlices to match."""
+        spec = self._with_current_primary(replace(spec, last_primary=self._spec.last_primary))
         if spec.decided_elsewhere and len(ReplicationState(spec, view).claimants) > 1:
-            # One may have been promoted since the last word that is known here: that one would be made a replica again.
-            spec = self._with(spec, self._way.asked())
+            # The cached primary may predate a failover. Refresh it, or the plan would demote the new primary.
+            spec = self._with_primary(spec, self._way.asked())
         if self._way.unfenced and not ReplicationState(spec, view).claimants:
             view = replace(view, due=self._way.due())
         primary = settled_primary(ReplicationState(spec, view))
         if primary is not None:
-            # Somebody may have been promoted by hand: the former primary then comes back as a replica.
+            # Adopt a manual promotion, so that the former primary returns as a replica.
             self._spec = replace(self._spec, last_primary=primary.ordinal)
         self._guide.follow(spec, view)
         directory = self._attending.directory
         withheld = set(directory.withheld)
-        # Of whom nothing may be read, the Pod may be there, and with it the data, volumes or not.
-        what = plan(replace(spec, persistent=spec.persistent or bool(withheld)), view)
+        # A Pod that this agent may not read may still exist and hold data, even without a PVC.
+        next_plan = plan(replace(spec, persistent=spec.persistent or bool(withheld)), view)
         if self._way.unfenced:
-            return hold_back(what, spec, view, directory.dying() | withheld)
-        if not self._way.hands_off or not isinstance(what, Round):
-            return what
-        kept = tuple(step for step in what.actions if not isinstance(step, Promote | Demote | Switchover))
-        return replace(what, actions=kept)
+            return hold_back(next_plan, spec, view, directory.dying() | withheld)
+        if not self._way.hands_off or not isinstance(next_plan, Round):
+            return next_plan
+        kept = tuple(step for step in next_plan.actions if not isinstance(step, Promote | Demote | Switchover))
+        return replace(next_plan, actions=kept)
 
-    def _now(self, spec: ReplicationSpec) -> ReplicationSpec:
-        """With who is the primary by now, where that is somebody else's to say."""
+    def _with_current_primary(self, spec: ReplicationSpec) -> ReplicationSpec:
+        """Return the spec with the current primary, if a Lease or Sentinels select it."""
         if not self._way.decided_elsewhere():
             return spec
-        return self._with(spec, self._way.primary())
+        return self._with_primary(spec, self._way.primary())
 
-    def _with(self, spec: ReplicationSpec, primary: Member | None) -> ReplicationSpec:
+    def _with_primary(self, spec: ReplicationSpec, primary: Member | None) -> ReplicationSpec:
         named = None if primary not in spec.members else primary.ordinal
         return replace(spec, decided_elsewhere=True, last_primary=named)
 
     def _tell(
         self, view: ReplicationView, failure: str, besides: SentinelReport | None, *, begun: bool = False
     ) -> None:
-        spec, before = self._now(self._spec), self._attending.before
-        found = combined_report(report(spec, view), besides, self._endpoints(spec, view), formed=spec.formed)
+        spec, before = self._with_current_primary(self._spec), self._attending.before
+        observed = combined_report(report(spec, view), besides, self._endpoints(spec, view), formed=spec.formed)
         status = replace(
             before,
-            phase=str(found.given_up if failure else found.phase),
-            conditions=found.conditions,
-            primaries=found.primaries or before.primaries,
-            server_version=found.server_version or before.server_version,
-            formed=spec.formed or found.phase is Phase.READY,
+            phase=str(observed.given_up if failure else observed.phase),
+            conditions=observed.conditions,
+            primaries=observed.primaries or before.primaries,
+            server_version=observed.server_version or before.server_version,
+            formed=spec.formed or observed.phase is Phase.READY,
         )
-        self._attending.tell(status, found.conditions[0].message, failure, begun=begun)
+        self._attending.tell(status, observed.conditions[0].message, failure, begun=begun)
 
     def _endpoints(self, spec: ReplicationSpec, view: ReplicationView) -> Condition | None:
-        place = self._attending.runtime.environment
-        what = wanted_endpoints(spec, view, {member: node.endpoint for member, node in view.nodes.items()})
+        env = self._attending.runtime.environment
+        desired = wanted_endpoints(spec, view, {member: node.endpoint for member, node in view.nodes.items()})
         try:
-            return endpoints_condition(self._attending.api, place.namespace, place.instance, what)
+            return endpoints_condition(self._attending.api, env.namespace, env.instance, desired)
         except KubeError:
             return None
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Have the Sentinels monitor a dataset as declared, and have them hand its primary's role over, as an agent may.
-#
-# Heavy: imported only when there is something to do.
+# The reconcile of the Sentinels, and switchover through them.
 
 
-class NoSentinels(ValkeyctlError):  # noqa: N818  (what it is)
-    """Nothing is known of the Sentinels, so that they can't be told anything."""
+class NoSentinels(ValkeyctlError):  # noqa: N818
+    """An error raised when the desired state lists no Sentinels."""
 
 
 @dataclass(frozen=True)
 class Watchers:
-    """The Sentinels of a dataset, as one of its agents reaches them. `password` reads that of its servers.
+    """An agent's client for the Sentinels of its replication group. Implements `Besides`.
 
-    `primary` is who is the primary as far as is known, `servers` where the members are now.
+    Attributes:
+        password: Returns the password of the servers.
+        primary: Returns the last known primary, or None.
     """
 
     environment: Environment
@@ -329,16 +343,18 @@ class Watchers:
     primary: Callable[[], Member | None]
 
     def look(self, state: DeclaredDataset, attending: ReconcileReporter) -> SentinelReport:
-        """What was found. See `heal.Besides`."""
-        watched = _watched(state)
-        at = self._spec(state, watched)
-        view = observe_sentinels(at, _places(watched), attending.places(), self._to_sentinels(), self._to_servers())
-        return sentinel_report(at, view)
+        """Observe the Sentinels without changing anything."""
+        sentinels = _declared_sentinels(state)
+        spec = self._spec(state, sentinels)
+        view = observe_sentinels(
+            spec, _resolve_sentinels(sentinels), attending.places(), self._sentinel_dialer(), self._server_dialer()
+        )
+        return sentinel_report(spec, view)
 
     def heal(
         self, state: DeclaredDataset, attending: ReconcileReporter, primary: Member | None, deadline_s: float
     ) -> SentinelReport:
-        """See `heal.Besides`."""
+        """Reconcile the Sentinels. See `Besides.heal`."""
         return self.converge(
             state,
             attending.places,
@@ -357,8 +373,18 @@ class Watchers:
         deadline_s: float,
         may_go_on: Callable[[], None],
     ) -> None:
-        """Have the role go to a member. Raises what `may_go_on` does when that finds it done, or as `converge`."""
-        self.converge(state, servers, wanted=to, deadline_s=deadline_s, progress=lambda _now: None, may_go_on=may_go_on)
+        """Switch the primary role over to the member `to`, within `deadline_s` seconds.
+
+        Raises as `converge`. `may_go_on` can raise to end the call once the switchover is complete.
+        """
+        self.converge(
+            state,
+            servers,
+            wanted=to,
+            deadline_s=deadline_s,
+            progress=lambda _with_current_primary: None,
+            may_go_on=may_go_on,
+        )
 
     def converge(
         self,
@@ -371,21 +397,27 @@ class Watchers:
         primary: Member | None = None,
         wanted: Member | None = None,
     ) -> SentinelReport:
-        """Bring the Sentinels into the declared state, with the role at `wanted`; what was found in the end. `primary`
-        is who has it where they don't say. Raises as the data plane's `converge`.
+        """Reconcile the Sentinels with the desired state, and return the final report.
+
+        Args:
+            servers: Returns the members' current endpoints.
+            primary: The primary to monitor if the failover mode knows none.
+            wanted: The member to switch over to, if any.
+
+        Raises as `dataplane.sentinel.apply.converge`.
         """
-        watched = _watched(state)
-        spec = self._spec(state, watched, primary, wanted)
+        sentinels = _declared_sentinels(state)
+        spec = self._spec(state, sentinels, primary, wanted)
         view = bring_about(
             spec,
-            lambda: _places(watched),
+            lambda: _resolve_sentinels(sentinels),
             servers,
-            self._to_sentinels(),
-            self._to_servers(),
+            self._sentinel_dialer(),
+            self._server_dialer(),
             deadline_s=deadline_s,
             progress=progress,
             may_go_on=may_go_on,
-            monitor_as=Credentials(user=SENTINEL, password=self._key()),
+            monitor_as=Credentials(user=SENTINEL, password=self._sentinel_password()),
         )
         return sentinel_report(spec, view)
 
@@ -406,35 +438,35 @@ class Watchers:
             parameters=Parameters(watched.down_after_ms, watched.failover_timeout_ms, watched.parallel_syncs),
             user=SENTINEL,
             authenticated=True,
-            # What was declared was accepted by `up`, by whose plan people have seen it.
+            # `pulumi up` has already validated the quorum and shown it in the preview.
             any_quorum=True,
             wanted=wanted,
         )
 
-    def _key(self) -> str:
+    def _sentinel_password(self) -> str:
         return self.environment.sentinel_secret.read_bytes().decode()
 
-    def _to_sentinels(self) -> DirectDialer:
-        return DirectDialer(Credentials(OPERATOR, self._key(), certificates(self.environment)))
+    def _sentinel_dialer(self) -> DirectDialer:
+        return DirectDialer(Credentials(OPERATOR, self._sentinel_password(), certificates(self.environment)))
 
-    def _to_servers(self) -> DirectDialer:
+    def _server_dialer(self) -> DirectDialer:
         return DirectDialer(Credentials(None, self.password().decode(), certificates(self.environment)))
 
 
-def _watched(state: DeclaredDataset) -> DeclaredSentinels:
+def _declared_sentinels(state: DeclaredDataset) -> DeclaredSentinels:
     if state.sentinels is None:
         raise NoSentinels("no Sentinels are declared", remedy="Run `pulumi up`.")
     return state.sentinels
 
 
-def _places(watched: DeclaredSentinels) -> dict[Member, Endpoint]:
-    """Where the Sentinels are now, by their names; those that aren't found are left out."""
-    found: dict[Member, Endpoint] = {}
-    for ordinal, at in enumerate(watched.sentinels):
+def _resolve_sentinels(watched: DeclaredSentinels) -> dict[Member, Endpoint]:
+    """Resolve the Sentinels' host names to endpoints. Names that do not resolve are omitted."""
+    endpoints: dict[Member, Endpoint] = {}
+    for ordinal, announced in enumerate(watched.sentinels):
         try:
-            address = str(socket.getaddrinfo(at.host, at.port, type=socket.SOCK_STREAM)[0][4][0])
+            address = str(socket.getaddrinfo(announced.host, announced.port, type=socket.SOCK_STREAM)[0][4][0])
         except OSError:
             continue
-        one = sentinel(ordinal)
-        found[one] = Endpoint(one, at.host.partition(".")[0], at.host, address, at.port)
-    return found
+        member = sentinel(ordinal)
+        endpoints[member] = Endpoint(member, announced.host.partition(".")[0], announced.host, address, announced.port)
+    return endpoints

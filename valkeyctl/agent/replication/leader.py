@@ -26,9 +26,8 @@ if TYPE_CHECKING:
     from valkeyctl.agent.replication.main import ReplicationAgent
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Is something off in the dataset? Judged by what the own server tells alone, and by what whoever decides has seen.
-#
-# Pure; see `agent.reconcile.health`.
+# The health check, based on the local server's state and on problems that other parts of the agent report. It is pure;
+# see `agent.reconcile.health`.
 
 Named = Callable[[str], Member | None]
 
@@ -42,10 +41,13 @@ def judge(
     primary: Member | None,
     seen: Iterable[str] = (),
 ) -> HealthResult:
-    """What the last look at the own server means.
+    """Check the latest poll of the local server.
 
-    `member_at` tells whose a host name or an address is, `primary` is who was decided to be the primary as far as is
-    known, and `seen` are troubles that whoever decides has seen.
+    Args:
+        declared: The members in the spec; empty if not known yet.
+        member_at: Maps a host name or IP address to its member.
+        primary: The primary according to the failover mode, or None if unknown.
+        seen: Problems that other parts of the agent have found.
     """
     live = of_dataset(state)
     if live is None:
@@ -53,28 +55,28 @@ def judge(
     me = environment.member
     role = Role.PRIMARY if live.is_primary else Role.REPLICA
     if role is Role.PRIMARY:
-        listed = _listed(live, member_at)
+        listed = _listed_replicas(live, member_at)
         alive = {me, *(member for member, online in listed.items() if online)}
-        found = list(_of_a_primary(me, listed, declared, primary))
+        problems = list(_primary_problems(me, listed, declared, primary))
     else:
         upstream = None if live.upstream is None else member_at(live.upstream.host)
-        # Of the others it knows nothing, so that they count as alive: the turns are theirs by their ordinals.
+        # A replica cannot see the other replicas. They count as alive, so the agents are ranked by ordinal.
         gone = {upstream} if not live.linked else set[Member | None]()
         alive = {me, *(member for member in declared if member not in gone)}
-        found = list(_of_a_replica(live, upstream, declared, primary))
+        problems = list(_replica_problems(live, upstream, declared, primary))
     if live.announces != environment.host:
-        found.append("it doesn't announce its name")
-    return HealthResult((*found, *seen), frozenset(alive), role)
+        problems.append("it doesn't announce its name")
+    return HealthResult((*problems, *seen), frozenset(alive), role)
 
 
-def _listed(live: DatasetState, member_at: Named) -> dict[Member, bool]:
-    """The members that follow a primary, and whether they are online."""
+def _listed_replicas(live: DatasetState, member_at: Named) -> dict[Member, bool]:
+    """Return the members that replicate this primary, and whether each is online."""
     listed = live.view(Endpoint(Member(0, 0), "", "", "")).replicas
-    named = [(member_at(one.at.host), one.online) for one in listed]
+    named = [(member_at(replica.at.host), replica.online) for replica in listed]
     return {member: online for member, online in named if member is not None}
 
 
-def _of_a_primary(
+def _primary_problems(
     me: Member, listed: dict[Member, bool], declared: Collection[Member], primary: Member | None
 ) -> Iterator[str]:
     if primary is not None and primary != me:
@@ -88,7 +90,7 @@ def _of_a_primary(
         yield f"{member} is not declared"
 
 
-def _of_a_replica(
+def _replica_problems(
     live: DatasetState, upstream: Member | None, declared: Collection[Member], primary: Member | None
 ) -> Iterator[str]:
     if upstream is None:
@@ -102,22 +104,19 @@ def _of_a_replica(
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Makes the parts of a dataset's agent that need the API server, out of what `agent.reconcile.leader` and
-# `agent.reconcile.lock` have.
-#
-# Light itself, but what it makes is heavy when it runs.
+# Factories for client routing and the reconcile loop.
 
 LOOK_S = 0.5
-"""How long a new look at the own server may take."""
+"""The timeout of a fresh poll of the local server, in seconds."""
 ASK_S = 0.5
-"""How long the other agents may take to answer."""
+"""The timeout of requests to peers, in seconds."""
 
 
 def make_clients(agent: ReplicationAgent, runtime: Runtime) -> Clients:
-    """What leads clients to the right members."""
+    """Create the loop that routes clients to the primary and the replicas."""
 
     def confirms(since: float) -> bool:
-        # The own server may have given its role away since it was last looked at.
+        # The local server may have been demoted since the last poll.
         live = of_dataset(agent.watch.look_again(LOOK_S))
         return live is not None and live.is_primary and live.at >= since and agent.decider.confirms(since)
 
@@ -134,7 +133,7 @@ def make_clients(agent: ReplicationAgent, runtime: Runtime) -> Clients:
 
 
 def make_leader(agent: ReplicationAgent, runtime: Runtime) -> Leader:
-    """What heals."""
+    """Create the reconcile loop of a replication group."""
 
     def judged(environment: Environment, state: ServerState, declared: Collection[Member]) -> HealthResult:
         return judge(
@@ -154,13 +153,17 @@ def make_leader(agent: ReplicationAgent, runtime: Runtime) -> Leader:
         return state
 
     def due() -> Mapping[str, int]:
-        told = (agent.telling.or_nothing(), *agent.peers.ask(agent.known.others, ASK_S).values())
-        return {one.data.replication_id: one.data.offset or 0 for one in told if one.data.kind in LOGS}
+        statuses = (agent.telling.or_nothing(), *agent.peers.ask(agent.known.others, ASK_S).values())
+        return {
+            member_status.data.replication_id: member_status.data.offset or 0
+            for member_status in statuses
+            if member_status.data.kind in LOGS
+        }
 
     def attend(held: Held[DeclaredDataset]) -> ReconcileResult:
-        from valkeyctl.agent.replication.heal import Way, heal  # noqa: PLC0415 - heavy, see there
+        from valkeyctl.agent.replication.heal import Way, heal  # noqa: PLC0415 - slow import
 
-        way = Way(
+        mode = Way(
             primary=lambda: agent.decider.primary,
             asked=lambda: agent.asked_primary,
             decided_elsewhere=lambda: agent.decided_elsewhere,
@@ -170,7 +173,7 @@ def make_leader(agent: ReplicationAgent, runtime: Runtime) -> Leader:
             due=due,
             besides=agent.watchers if runtime.environment.architecture == FAILOVER else None,
         )
-        return heal(held, way)
+        return heal(held, mode)
 
     def turns(runtime: Runtime, api: Api) -> ReconcileLock[Any]:
         return ReconcileLock(runtime, api, Duty(read, attend))
@@ -179,5 +182,5 @@ def make_leader(agent: ReplicationAgent, runtime: Runtime) -> Leader:
 
 
 def environment_fences(environment: Environment) -> bool:
-    """Whether the agents change roles by a Lease of their own."""
+    """Return whether the agents change roles through the primary Lease (Lease failover)."""
     return environment.architecture == REPLICA and environment.automatic_failover_s is not None

@@ -37,24 +37,27 @@ if TYPE_CHECKING:
     from valkeyctl.agent.replication.routing import Clients
 
 # ----------------------------------------------------------------------------------------------------------------------
-# A dataset whose members fail over by a Lease: what its arbiter needs of the other parts of the agent.
+# The wiring of Lease failover.
 
 
 def make_primacy(agent: ReplicationAgent, duration_s: float) -> LeaseFailover:
-    """The arbiter of this agent. Raises OSError where the shared volume can't be used."""
-    place = agent.environment
+    """Create the Lease failover mode, with a Lease of `duration_s` seconds.
+
+    Raises OSError if the shared volume cannot be used.
+    """
+    env = agent.environment
 
     def endpoint_of(member: Member) -> Endpoint:
-        """Servers know each other by name; an agent goes to the address, where it knows that."""
-        address = place.address if member == place.member else agent.peers.addresses().get(member, "")
-        return Endpoint(member, pod_name(place.instance, member), place.host_of(member), address, place.client_port)
+        """Return a member's endpoint: the host name for servers, and the IP address, if known, for agents."""
+        address = env.address if member == env.member else agent.peers.addresses().get(member, "")
+        return Endpoint(member, pod_name(env.instance, member), env.host_of(member), address, env.client_port)
 
     def declared() -> ReplicationSpec | None:
         state = agent.known.declared
         if state is None:
             return None
         return ReplicationSpec(
-            place.instance,
+            env.instance,
             state.replicas,
             primary=state.primary,
             formed=state.formed,
@@ -67,7 +70,7 @@ def make_primacy(agent: ReplicationAgent, duration_s: float) -> LeaseFailover:
         return state is not None and (state.automatic_failover_s is None or state.architecture != REPLICA)
 
     return LeaseFailover(
-        place,
+        env,
         agent.log,
         duration_s=int(duration_s),
         watch=agent.watch,
@@ -86,21 +89,21 @@ def make_primacy(agent: ReplicationAgent, duration_s: float) -> LeaseFailover:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# All parts of one agent of a dataset's, connected.
+# The agent.
 
 
 class ReplicationAgent(BaseAgent):
-    """See the module."""
+    """The agent of a member in the `replica` or `failover` topology."""
 
     def __init__(self, environment: Environment, log: Log) -> None:
-        """Raises OSError when the port or the shared volume can't be used."""
+        """Create and connect the parts. Raises OSError if the port or the shared volume cannot be used."""
         super().__init__(environment, log, DATASET_LOOK)
-        self._followed = False
-        self._seen: Callable[[], tuple[str, ...]] = tuple
+        self._was_replica = False
+        self._mode_troubles: Callable[[], tuple[str, ...]] = tuple
         self._clients: Clients | None = None
         self.holds = self.gate = ReplicationStartupGate(environment, self.watch, log)
         self.letters = PeerApi(environment, self.files.passwords, ReplicationMemberStatus.decode)
-        self.others = self.peers = Peers(environment, self.letters, self._own_tale, log)
+        self.others = self.peers = Peers(environment, self.letters, self._local_status, log)
         self.known = DesiredStateCache(environment, self.peers.addresses)
         self.telling = ReplicationStatusReporter(
             environment,
@@ -111,39 +114,41 @@ class ReplicationAgent(BaseAgent):
             member_at=self.known.member_at,
         )
         self.hand_over = ReplicationSwitchover(self.watch, self.own_server, self._server_of, self.known.member_at, log)
-        self.decider: FailoverMode = self._make_decider()
+        self.decider: FailoverMode = self._make_failover_mode()
         self.pre_stop = PreStop(
             IpcChannel(environment.run / "handover"),
-            self._hand_role_over,
+            self._switch_over,
             log,
             wait=LastCopy(environment, self.watch.look_again, self.api, log).wait,
             before=self._about_to_stop,
-            after=self._handed_over,
+            after=self._after_switchover,
         )
         self.watch.listeners += [self.gate.listen, self.telling.note, self._note_role]
-        paths = {peers.PATH: self._hear}
+        paths = {peers.PATH: self._handle_peer_request}
         if isinstance(self.decider, LeaseFailover):
             self.watch.listeners.append(self.decider.listen)
             paths = {**paths, **self.decider.paths}
         self.web = self.open(paths)
 
     def start(self) -> None:
-        """Start all that the server needs."""
+        """Start the threads that the server needs in order to start, fail over and stop."""
         start, stopping = self.threads.start, self.threads.stopping
-        court = GateContext(self.decider, self.telling, self.peers, lambda: self.known.others)
+        context = GateContext(self.decider, self.telling, self.peers, lambda: self.known.others)
         start("watch", 10.0, lambda beat: self.watch.run(stopping, beat))
-        start("gate", 10.0, lambda beat: self.gate.run(court, stopping, beat))
+        start("gate", 10.0, lambda beat: self.gate.run(context, stopping, beat))
         start("web", 10.0, lambda beat: self.web.run(stopping, beat))
         start("decider", 30.0, lambda beat: self.decider.run(stopping, beat))
         start("handover", 30.0, lambda beat: self.pre_stop.run(stopping, beat))
-        introducing = ReplicationUserSync(self.environment, self.watch, self.known.member_at, self.server_at, self.log)
-        start("introducing", 30.0, lambda beat: introducing.run(stopping, beat))
+        replication_user = ReplicationUserSync(
+            self.environment, self.watch, self.known.member_at, self.server_at, self.log
+        )
+        start("introducing", 30.0, lambda beat: replication_user.run(stopping, beat))
         if isinstance(self.decider, SentinelMode):
-            admitting = SentinelUserSync(self.environment, self.own_server, self.decider.all_answer, self.log)
-            start("admitting", 30.0, lambda beat: admitting.run(stopping, beat))
+            sentinel_user = SentinelUserSync(self.environment, self.own_server, self.decider.all_answer, self.log)
+            start("admitting", 30.0, lambda beat: sentinel_user.run(stopping, beat))
 
     def make_leader(self, runtime: Runtime) -> Part:
-        """See `Body.make_leader`."""
+        """Start the client routing thread, and create the reconcile loop."""
         from valkeyctl.agent.replication.leader import make_clients, make_leader  # noqa: PLC0415
 
         clients = self._clients = make_clients(self, runtime)
@@ -152,48 +157,48 @@ class ReplicationAgent(BaseAgent):
 
     @property
     def is_by_up(self) -> bool:
-        """Whether nobody decides between two runs who the primary is."""
+        """Return whether the failover mode is manual, with neither a Lease nor Sentinels to select the primary."""
         return isinstance(self.decider, ManualMode)
 
     @property
     def decided_elsewhere(self) -> bool:
-        """Whether it isn't for who heals to say who the primary is. May ask the Sentinels."""
+        """Return whether a Lease or Sentinels select the primary, not the reconcile. May query the Sentinels."""
         return self.decider.decides if isinstance(self.decider, SentinelMode) else not self.is_by_up
 
     @property
     def asked_primary(self) -> Member | None:
-        """Who is the primary by a word that is asked for now; None while that is being decided, or isn't known."""
+        """Return the primary after querying the Sentinels, if any. None during their failover, or if unknown."""
         decider = self.decider
         if isinstance(decider, SentinelMode) and decider.ask().failing_over:
             return None
         return decider.primary
 
-    def _own_tale(self) -> ReplicationMemberStatus:
+    def _local_status(self) -> ReplicationMemberStatus:
         return self.telling.or_nothing()
 
     @property
     def troubles(self) -> tuple[str, ...]:
-        """What is off that the own server doesn't tell."""
-        return self._seen() + (() if self._clients is None else self._clients.troubles)
+        """Return the problems found by the failover mode and by client routing."""
+        return self._mode_troubles() + (() if self._clients is None else self._clients.troubles)
 
     @cached_property
     def watchers(self) -> Watchers:
-        """The Sentinels, as what is heavy speaks with them."""
-        from valkeyctl.agent.replication.heal import Watchers  # noqa: PLC0415 - heavy
+        """Return the client that reconciles the Sentinels, which is imported on first use."""
+        from valkeyctl.agent.replication.heal import Watchers  # noqa: PLC0415 - slow import
 
         return Watchers(self.environment, lambda: self.files.passwords()[0], lambda: self.decider.primary)
 
-    def _make_decider(self) -> FailoverMode:
+    def _make_failover_mode(self) -> FailoverMode:
         if self.environment.architecture == FAILOVER:
-            return self._by_sentinels()
+            return self._make_sentinel_mode()
         lease_s = self.environment.automatic_failover_s
         if self.environment.architecture == REPLICA and lease_s is not None:
             return make_primacy(self, lease_s)
-        return ManualMode(lambda: self.known.declared, lambda: self._followed, self.hand_over.to_best)
+        return ManualMode(lambda: self.known.declared, lambda: self._was_replica, self.hand_over.to_best)
 
-    def _by_sentinels(self) -> SentinelMode:
+    def _make_sentinel_mode(self) -> SentinelMode:
         parts = Parts(self.environment, self.watch, self.telling, self.peers, self.known, self.log, self.own_server)
-        by_sentinels = SentinelSwitchover(
+        sentinel_switchover = SentinelSwitchover(
             self.environment,
             self.watch,
             self.known,
@@ -204,17 +209,17 @@ class ReplicationAgent(BaseAgent):
         )
 
         def hand_over(deadline: float) -> str:
-            """Past Sentinels that know the name no more: an instance that is being destroyed isn't to be monitored."""
-            return (by_sentinels if decider.decides else self.hand_over.to_best)(deadline)
+            """Bypass Sentinels that no longer monitor the group, so that a teardown does not register it again."""
+            return (sentinel_switchover if decider.decides else self.hand_over.to_best)(deadline)
 
         decider = SentinelMode(parts, hand_over)
-        self._seen = lambda: decider.troubles
+        self._mode_troubles = lambda: decider.troubles
         return decider
 
     def _note_role(self, state: ServerState) -> None:
         live = of_dataset(state)
         if live is not None:
-            self._followed = live.is_replica and live.upstream is not None and self._is_member(live.upstream.host)
+            self._was_replica = live.is_replica and live.upstream is not None and self._is_member(live.upstream.host)
 
     def _is_member(self, host: str) -> bool:
         return self.known.member_at(host) is not None
@@ -225,7 +230,7 @@ class ReplicationAgent(BaseAgent):
             raise ConnectionError(f"nobody knows where {member} is")
         return self.server_at(address, self.environment.client_port)
 
-    def _hand_role_over(self, deadline: float) -> str:
+    def _switch_over(self, deadline: float) -> str:
         if holds_writes(self.own_server):
             self.decider.rest()
             return "writes are held, since all members are about to stop: the role stays"
@@ -234,20 +239,20 @@ class ReplicationAgent(BaseAgent):
     def _about_to_stop(self) -> None:
         self.telling.wants_to_stop = True
 
-    def _handed_over(self) -> None:
+    def _after_switchover(self) -> None:
         if self._clients is not None:
             self._clients.handed_over()
 
-    def _hear(self, asked: http.Request) -> http.Response:
-        """Another agent tells its tale, and asks for ours."""
+    def _handle_peer_request(self, asked: http.Request) -> http.Response:
+        """Handle a peer API request: verify it and respond with the local status."""
         if asked.method != "POST":
             return http.Response(405, b"tales are told by POST\n", {"Allow": "POST"})
         try:
-            theirs, nonce = self.letters.read_question(asked)
+            peer_status, nonce = self.letters.read_question(asked)
         except NotOurs as error:
             return http.Response(403, f"{error}\n".encode())
         try:
-            own = self.telling.fresh()
+            local_status = self.telling.fresh()
         except (OSError, Unreadable) as error:
             return http.Response(503, f"there is nothing to tell: {error}\n".encode())
-        return self.letters.answer(theirs.member, nonce, own)
+        return self.letters.answer(peer_status.member, nonce, local_status)

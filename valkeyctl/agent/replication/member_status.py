@@ -23,18 +23,19 @@ from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY
 from valkeyctl.dataplane.view import Role
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What a server that is no cluster's node told last, and what it is asked.
+# The poll of a server that is not in cluster mode.
 
 AT_REST_S = 0.5
-"""Between two looks at a server that serves: half of what clients may have to wait after a planned switch."""
+"""Seconds between polls of a healthy server: half the time that clients may have to wait after a switchover."""
 
 
 @dataclass(frozen=True)
 class DatasetState(ServerState):
-    """One look at a server that answered everything.
+    """The result of one successful poll of a replication group's server.
 
-    `announces` is the name that it tells others ("" for none), `least_replicas` how many replicas a primary has to be
-    in touch with to take writes.
+    Attributes:
+        announces: The value of `replica-announce-ip`, or "" if it is not set.
+        least_replicas: The value of `min-replicas-to-write`.
     """
 
     announces: str = ""
@@ -42,52 +43,52 @@ class DatasetState(ServerState):
 
     @cached_property
     def upstream(self) -> Address | None:
-        """Whom a replica is told to follow; None for a primary."""
+        """Return the address that a replica is configured to replicate, or None for a primary."""
         host, port = self.facts.get("master_host", ""), self.facts.get("master_port", "")
         return Address(host, int(port)) if self.is_replica and host and port.isdigit() else None
 
     @property
     def is_primary(self) -> bool:
-        """Whether it calls itself the primary."""
+        """Return whether the server reports the primary role."""
         return self.facts.get("role") == "master"
 
     @cached_property
     def holds_keys(self) -> bool:
-        """Whether there is a key in any of its databases."""
+        """Return whether any database has a key."""
         return any(parse.is_database(name) for name in self.facts)
 
     @property
     def linked(self) -> bool:
-        """Whether it is a replica whose link is up, and that isn't copying everything."""
+        """Return whether the server is a replica whose link is up, with no full sync in progress."""
         return self.link_up and self.facts.get("master_sync_in_progress") == "0"
 
     @property
     def priority(self) -> int:
-        """A replica's place among those that Sentinels may promote, the smallest first; 0: they mustn't."""
+        """Return `replica-priority`. Sentinels prefer lower values, and never promote a replica with 0."""
         return int(self.facts.get("slave_priority") or DEFAULT_PRIORITY)
 
     @property
     def is_candidate(self) -> bool:
-        """Whether it is a replica that Sentinels may promote: none does so from its start on (`sentinel_rules`)."""
+        """Return whether Sentinels may promote this replica. Replicas start with priority 0 (`sentinel_rules`)."""
         return self.is_replica and self.priority != 0
 
     @property
-    def not_ready(self) -> str:  # type: ignore[override] - computed anew: it is asked once a look
-        """Why it doesn't serve as a member should; "" when it does: a primary, or a replica that is in sync."""
+    def not_ready(self) -> str:  # type: ignore[override] - not cached: read once per poll
+        """Return why the server is not ready, or "" for a primary or an in-sync replica."""
         if self.is_primary or self.linked:
             return ""
         return "is a replica that is not yet in sync" if self.link_up else "is a replica without its primary"
 
     def view(self, endpoint: Endpoint) -> ServerView:
-        """The same as the data plane's record. Raises ValueError, KeyError or IndexError for nonsense."""
+        """Convert the state to a `ServerView`. Raises ValueError, KeyError or IndexError for malformed `INFO`."""
         return parse.server_view(endpoint, self.info, [b"replica-announce-ip", self.announces.encode()])
 
 
 def _read(state: ServerState, replies: Sequence[Reply]) -> ServerState:
     info, *settings = replies
-    announces, least = (_setting(one) for one in settings)
-    if not least.isdigit():
-        raise MalformedReply(f"{least!r} replicas to write")
+    announces, min_replicas = (_setting(reply) for reply in settings)
+    if not min_replicas.isdigit():
+        raise MalformedReply(f"{min_replicas!r} replicas to write")
     return DatasetState(
         state.number,
         state.phase,
@@ -95,7 +96,7 @@ def _read(state: ServerState, replies: Sequence[Reply]) -> ServerState:
         state.since,
         info=text_of(info),
         announces=announces,
-        least_replicas=int(least),
+        least_replicas=int(min_replicas),
     )
 
 
@@ -109,33 +110,35 @@ DATASET_LOOK = PollQuery((*parse.OBSERVATION, parse.LEAST_REPLICAS), _read, AT_R
 
 
 def of_dataset(state: ServerState) -> DatasetState | None:
-    """The state of a server that serves; None where it doesn't."""
+    """Return the state as a `DatasetState`, or None if the server is not serving."""
     return state if isinstance(state, DatasetState) else None
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What one member of a dataset tells the others of itself, also while its server doesn't run; and how that travels.
+# The status of a member, and its JSON encoding.
 
 NO_DATA = Data()
 
 
 @dataclass(frozen=True)
 class ReplicationMemberStatus:
-    """What one member tells of itself.
+    """Role and replication offset that an agent reports to its peers, even while its server is down.
 
-    `server`, `held`, `data` and `synced` as for a cluster's member (`agent.member_status.MemberStatus`). `role` is that
-    of the running server, and a replica's where none runs: what a server was before it ended gives it no right to be
-    the primary.
+    `server`, `held`, `data` and `synced` are as in `agent.member_status.MemberStatus`.
 
-    `upstream` is whom a replica is told to follow, None where that is nobody of the instance; `linked` that its link
-    stands and nothing is being copied. `second_id` and `second_end` complete the place of a live server in the streams
-    (`History`). `established` is of a primary that somebody has followed since it started. `run_id` is new at each
-    start of a server, `uptime_s` ago.
-
-    `candidate`: it is a replica that Sentinels may promote.
-
-    `primary` is who the primary is as far as this agent knows by those who decide it; None where it doesn't know.
-    `wants_to_stop`: its server is about to be stopped, so that it must not be chosen for anything.
+    Attributes:
+        role: The running server's role. Without a running server it is REPLICA, because a previous role gives no right
+            to be the primary.
+        upstream: The member that a replica is configured to replicate, or None if it is no member of the instance.
+        linked: Whether the replication link is up, with no full sync in progress.
+        second_id: The previous replication ID of a running server (see `History`).
+        second_end: The offset up to which `second_id` is valid.
+        established: Whether the server is a primary that has had a replica since it started.
+        run_id: The ID of the server process, which changes with every start.
+        uptime_s: Seconds since the server started.
+        candidate: Whether the server is a replica that Sentinels may promote.
+        primary: The primary according to this agent's failover mode, or None if unknown.
+        wants_to_stop: Whether the server is about to stop, and so must not be promoted.
     """
 
     member: Member
@@ -157,22 +160,22 @@ class ReplicationMemberStatus:
 
     @property
     def running(self) -> bool:
-        """Whether a server process runs, loading or serving."""
+        """Return whether a server process is loading or serving."""
         return self.server is not Server.DOWN
 
     @property
     def is_primary(self) -> bool:
-        """Whether a running server calls itself the primary."""
+        """Return whether the server is serving and reports the primary role."""
         return self.server is Server.UP and self.role is Role.PRIMARY
 
     @property
     def history(self) -> History:
-        """Its place in the streams of writes; offset 0 where it has none, or it isn't known (a log doesn't tell)."""
+        """Return the replication IDs and offsets. The offset is 0 if there is none or it is unknown, as for an AOF."""
         return History(self.data.replication_id, self.data.offset or 0, self.second_id, self.second_end)
 
     def encode(self) -> bytes:
-        """The tale as JSON; the same bytes for equal tales."""
-        told: dict[str, object] = {
+        """Serialize the status as JSON. Equal statuses give equal bytes."""
+        fields: dict[str, object] = {
             "member": str(self.member),
             "server": self.server,
             "held": self.held,
@@ -195,52 +198,52 @@ class ReplicationMemberStatus:
             "primary": text_field(self.primary),
             "wants_to_stop": self.wants_to_stop,
         }
-        return json.dumps(told, sort_keys=True, separators=(",", ":")).encode()
+        return json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()
 
     @classmethod
     def decode(cls, text: bytes) -> ReplicationMemberStatus:
-        """Read a tale; keys that this version doesn't know are passed over, and missing ones have their defaults.
+        """Parse a status from JSON. Unknown keys are ignored, and missing keys get their defaults.
 
-        Raises ValueError for anything that isn't a tale.
+        Raises ValueError if the input is not a valid status.
         """
-        told = Fields(json.loads(text))
-        data = told.inner("data")
+        fields = Fields(json.loads(text))
+        data = fields.inner("data")
         return cls(
-            member=member_of_text(told.get("member", "")),
-            server=Server(told.get("server", Server.DOWN.value)),
-            held=told.get("held", False),
-            role=Role(told.get("role", Role.REPLICA.value)),
-            upstream=member_or_none(told.get("upstream", "")),
-            linked=told.get("linked", False),
-            synced=told.optional("synced", bool),
+            member=member_of_text(fields.get("member", "")),
+            server=Server(fields.get("server", Server.DOWN.value)),
+            held=fields.get("held", False),
+            role=Role(fields.get("role", Role.REPLICA.value)),
+            upstream=member_or_none(fields.get("upstream", "")),
+            linked=fields.get("linked", False),
+            synced=fields.optional("synced", bool),
             data=Data(
                 kind=Kind(data.get("kind", Kind.NOTHING.value)),
                 replication_id=data.get("replication_id", ""),
                 offset=data.optional("offset", int),
                 written_at=data.optional("written_at", float),
             ),
-            second_id=told.get("second_id", ""),
-            second_end=told.get("second_end", 0),
-            established=told.get("established", False),
-            run_id=told.get("run_id", ""),
-            uptime_s=told.get("uptime_s", 0),
-            candidate=told.get("candidate", False),
-            primary=member_or_none(told.get("primary", "")),
-            wants_to_stop=told.get("wants_to_stop", False),
+            second_id=fields.get("second_id", ""),
+            second_end=fields.get("second_end", 0),
+            established=fields.get("established", False),
+            run_id=fields.get("run_id", ""),
+            uptime_s=fields.get("uptime_s", 0),
+            candidate=fields.get("candidate", False),
+            primary=member_or_none(fields.get("primary", "")),
+            wants_to_stop=fields.get("wants_to_stop", False),
         )
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What this member of a dataset tells the others: from its live server, else from what a stopped one left.
+# The local status: from the running server if there is one, otherwise from disk.
 
 FROZEN_S = 2.0
-"""A server that is silent for so long takes part in nothing until it comes back."""
+"""Seconds without a reply after which the server is reported as down."""
 DISK_S = 0.5
-"""How long what was read from the disk counts as new."""
+"""Seconds for which the result of a disk read is cached."""
 
 
 class ReplicationStatusReporter:
-    """Makes this member's tale; from any thread."""
+    """The builder of the local `ReplicationMemberStatus`. Thread-safe."""
 
     def __init__(
         self,
@@ -252,12 +255,16 @@ class ReplicationStatusReporter:
         primary: Callable[[], Member | None],
         member_at: Callable[[str], Member | None],
     ) -> None:
-        """`disk` reads what a stopped server left; `held` tells whether no server runs, and none may start yet.
+        """Create the reporter.
 
-        `primary` is who the primary is as far as this agent knows, `member_at` whose host name or address something is.
+        Args:
+            disk: Reads the data that a stopped server left.
+            held: Returns whether no server is running and none may start yet.
+            primary: Returns the primary according to the failover mode.
+            member_at: Maps a host name or IP address to its member.
         """
-        place = environment
-        self.endpoint = Endpoint(place.member, place.pod, place.host, place.address, place.client_port)
+        env = environment
+        self.endpoint = Endpoint(env.member, env.pod, env.host, env.address, env.client_port)
         self.wants_to_stop = False
         self._watch = watch
         self._disk = disk
@@ -266,52 +273,52 @@ class ReplicationStatusReporter:
         self._member_at = member_at
         self._lock = threading.Lock()
         self._read: tuple[float, Data] | None = None
-        self._answered: DatasetState | None = None
-        self._written = ReplicaOffsets()
+        self._last_serving: DatasetState | None = None
+        self._replica_offsets = ReplicaOffsets()
         self._loaded: Data | None = None
         self._upstream: Address | None = None
         self._synced: bool | None = None
-        self._followed = self._led = False
+        self._has_replicated = self._was_primary = False
 
     def note(self, state: ServerState) -> None:
-        """Remember of a look what the tale needs later; to be called with every one."""
+        """Record the parts of a poll that later statuses depend on. Call it with every poll."""
         live = of_dataset(state)
         if live is not None or state.phase in (Phase.DOWN, Phase.LOADING):
-            self._answered = live
+            self._last_serving = live
         if live is not None:
-            self._written.note(live)
+            self._replica_offsets.note(live)
         if state.phase is Phase.DOWN:
-            self._loaded, self._followed, self._led = None, False, False
+            self._loaded, self._has_replicated, self._was_primary = None, False, False
             return
         if self._loaded is None:
-            # What the server that is now seen for the first time has loaded, or is loading.
-            self._loaded = self._what_it_loads()
-            # The one that was about to stop has stopped.
+            # First poll of this server process: record the data that it loads.
+            self._loaded = self._data_on_disk()
+            # The flag applied to the previous process.
             self.wants_to_stop = False
-        if state.phase is Phase.LOADING and self._followed:
+        if state.phase is Phase.LOADING and self._has_replicated:
             self._synced = False
         elif live is not None:
             self._note_link(live)
 
     @property
     def loaded(self) -> Data:
-        """What the own server has loaded; nothing where it has followed somebody since, or led."""
-        return Data() if self._loaded is None or self._followed else self._loaded
+        """Return the data that the server loaded from disk, or no data once it has synced or been the primary."""
+        return Data() if self._loaded is None or self._has_replicated else self._loaded
 
     def fresh(self, timeout_s: float = 0.2) -> ReplicationMemberStatus:
-        """The tale after a new look at the server, or after the last one if that takes too long. Raises as `now`."""
+        """Poll the server and return the status, or use the latest poll after `timeout_s` seconds. Raises as `now`."""
         self._watch.look_again(timeout_s)
         return self.now()
 
     def now(self) -> ReplicationMemberStatus:
-        """The tale after the last look. Raises OSError or `disk.Unreadable` when there is nothing to go by."""
+        """Return the status as of the latest poll. Raises OSError or `datadir.Unreadable` if the disk is unreadable."""
         state = self._watch.state
         live = of_dataset(state)
         if live is not None:
             return self._live(live.view(self.endpoint), candidate=live.is_candidate)
         silent = state.phase is Phase.SILENT and time.monotonic() - state.since > FROZEN_S
         held = state.phase is Phase.DOWN and self._held()
-        # An agent that has just come back hasn't looked yet, and a server runs that it had permitted, or is about to.
+        # Until a restarted agent has polled, the phase is DOWN even if a previously permitted server is running.
         on_disk = state.phase in (Phase.DOWN, Phase.LOADING) and (state.number > 0 or held)
         return ReplicationMemberStatus(
             self.endpoint.member,
@@ -324,31 +331,31 @@ class ReplicationStatusReporter:
         )
 
     def or_nothing(self) -> ReplicationMemberStatus:
-        """The tale, or one that tells nothing but who this is: for asking others."""
+        """Return the status, or a placeholder if it cannot be built. Used in requests to peers."""
         try:
             return self.now()
-        except (OSError, ValueError, KeyError, IndexError):  # a disk that fails, an answer that isn't understood
+        except (OSError, ValueError, KeyError, IndexError):  # A disk error or a malformed reply.
             return ReplicationMemberStatus(self.endpoint.member, Server.LOADING)
 
     def _in_memory(self) -> Data:
-        """What a server that runs and doesn't answer has: more than its disk, and at least what it last told."""
-        last = self._answered
+        """Return the last reported data of an unresponsive server, whose memory is ahead of its disk."""
+        last = self._last_serving
         return Data(Kind.UNKNOWN) if last is None else self._live_data(last.view(self.endpoint))
 
     def _note_link(self, live: DatasetState) -> None:
         if live.is_primary:
-            # What it has isn't what it loaded any more.
-            self._upstream, self._synced, self._followed, self._led = None, None, True, True
+            # A primary accepts writes, so its data may differ from what it loaded.
+            self._upstream, self._synced, self._has_replicated, self._was_primary = None, None, True, True
             return
         if live.upstream != self._upstream:
-            # Who was the primary itself until now lacks what its successor has taken.
-            self._upstream, self._synced = live.upstream, False if self._led else None
+            # A demoted primary lacks the writes that its successor has accepted.
+            self._upstream, self._synced = live.upstream, False if self._was_primary else None
         if live.facts.get("master_sync_in_progress") == "1":
             self._synced = False
         elif live.link_up:
-            self._synced, self._followed, self._led = True, True, False
+            self._synced, self._has_replicated, self._was_primary = True, True, False
 
-    def _what_it_loads(self) -> Data:
+    def _data_on_disk(self) -> Data:
         try:
             return self._from_disk()
         except (OSError, Unreadable):
@@ -359,7 +366,7 @@ class ReplicationStatusReporter:
             now = time.monotonic()
             if self._read is None or now - self._read[0] > DISK_S:
                 self._read = (now, self._disk())
-            return self._written.placed(self._read[1])
+            return self._replica_offsets.placed(self._read[1])
 
     def _live(self, node: ServerView, *, candidate: bool) -> ReplicationMemberStatus:
         replica = node.role is Role.REPLICA
@@ -383,8 +390,8 @@ class ReplicationStatusReporter:
 
     def _live_data(self, node: ServerView) -> Data:
         history = node.history
-        if node.role is Role.REPLICA and not node.was_linked and not self._followed:
-            # It has followed nobody since it started, nor led: what it has is what it loaded.
+        if node.role is Role.REPLICA and not node.was_linked and not self._has_replicated:
+            # The server has neither synced nor been the primary since it started, so it has only the data it loaded.
             loaded = self.loaded
             if loaded.kind is Kind.SNAPSHOT and node.placed:
                 return Data(loaded.kind, history.replication_id, history.offset, loaded.written_at)

@@ -24,14 +24,14 @@ if TYPE_CHECKING:
     from valkeyctl.agent.replication.heal import Watchers
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Handing the primary's role over before its server stops, for all versions: the server does it by `FAILOVER TO`.
+# Switchover before shutdown with `FAILOVER TO`, which all server versions need.
 #
-# The server container's preStop hook asks through a `Door`, and goes on when it is answered, whatever became of it.
+# The server container's preStop hook sends a request over an `IpcChannel`, and returns on any answer.
 
 WITHIN_S = 10.0
-"""Then the server stops as it is."""
+"""Seconds allowed for the switchover. The server then stops in any case."""
 TRY_MS = 4000
-"""How long a replica has to catch up, while the server takes no writes; then it goes on as the primary."""
+"""Milliseconds for a replica to catch up while writes are paused. After that, the primary keeps its role."""
 LOOK_S = 0.02
 HURRY_S = 1.0
 
@@ -39,21 +39,22 @@ HURRY_S = 1.0
 def in_sync(
     state: ServerState, member_at: Callable[[str], Member | None], *, silent_s: float = math.inf
 ) -> dict[Member, ListedReplica]:
-    """The replicas that the own server, a primary, lists as online, the one that has most first; without those that
-    haven't said for `silent_s` how far they are.
+    """Return the online replicas of the local primary, highest offset first. Empty if the server is no primary.
+
+    Replicas that have not acknowledged an offset for `silent_s` seconds are omitted.
     """
     live = of_dataset(state)
     if live is None or not live.is_primary:
         return {}
     listed = live.view(Endpoint(Member(0, 0), "", "", "")).replicas
-    heard = (one for one in listed if one.online and (one.lag_s or 0) < silent_s)
-    online = sorted(heard, key=lambda one: one.offset, reverse=True)
+    responsive = (one for one in listed if one.online and (one.lag_s or 0) < silent_s)
+    online = sorted(responsive, key=lambda one: one.offset, reverse=True)
     named = ((member_at(one.at.host), one) for one in online)
     return {member: one for member, one in named if member is not None}
 
 
 class ReplicationSwitchover:
-    """Has the own server give its role to one of its replicas."""
+    """A switchover from the local server to one of its replicas, by `FAILOVER TO`."""
 
     def __init__(
         self,
@@ -63,7 +64,7 @@ class ReplicationSwitchover:
         member_at: Callable[[str], Member | None],
         log: Log,
     ) -> None:
-        """`own_server` and `server_of` give signed-in connections, or raise OSError."""
+        """Create the switchover. `own_server` and `server_of` return authenticated connections, or raise OSError."""
         self._watch = watch
         self._own_server = own_server
         self._server_of = server_of
@@ -71,8 +72,9 @@ class ReplicationSwitchover:
         self._log = log
 
     def to_best(self, deadline: float) -> str:
-        """Hand over to the best replica in sync, one after the other until one has it; what became of it. `deadline` is
-        of the monotonic clock. Never raises.
+        """Try the online replicas, highest offset first, until one takes over. Return a human-readable outcome.
+
+        `deadline` is a monotonic time. Never raises.
         """
         tried: set[Member] = set()
         while (state := self._watch.look_again(1.0)).serving:
@@ -86,7 +88,7 @@ class ReplicationSwitchover:
         return f"the server is {state.phase}"
 
     def to(self, member: Member, at: Address, deadline: float) -> bool:
-        """Hand over to a replica, which the own server lists as `at`; whether the server is a replica now."""
+        """Switch over to `member`, which the local server lists as `at`. Return whether the server is now a replica."""
         try:
             with self._own_server() as link:
                 reply = link.ask(("FAILOVER", "TO", at.host, at.port, "TIMEOUT", TRY_MS))[0]
@@ -96,8 +98,8 @@ class ReplicationSwitchover:
         if isinstance(reply, ErrorReply):
             self._log.warning("handover", f"the own server refuses to hand over to {member}: {reply.text}")
             return False
-        hurry = threading.Thread(target=self._hurry, args=(member,), name="hurry", daemon=True)
-        hurry.start()
+        ack_thread = threading.Thread(target=self._request_acks, args=(member,), name="hurry", daemon=True)
+        ack_thread.start()
         deadline = min(deadline, time.monotonic() + TRY_MS / 1000 + 1.0)
         while time.monotonic() < deadline:
             live = of_dataset(self._watch.look_again(1.0))
@@ -108,10 +110,10 @@ class ReplicationSwitchover:
             time.sleep(LOOK_S)
         return False
 
-    def _hurry(self, member: Member) -> None:
-        """Have the replica say how far it is, which it does by itself once a second: its primary waits for just that.
+    def _request_acks(self, member: Member) -> None:
+        """Make the replica acknowledge its offset now. `FAILOVER` waits for that, and it happens only once a second.
 
-        It answers that to nobody but its primary, so that this connection is of no more use.
+        The replica sends the acknowledgment only to its primary, so no reply is read on this connection.
         """
         deadline = time.monotonic() + HURRY_S
         try:
@@ -124,7 +126,7 @@ class ReplicationSwitchover:
 
 
 class PreStop:
-    """The thread that answers the hook."""
+    """The handler of preStop requests on a member of a replication group."""
 
     def __init__(
         self,
@@ -136,10 +138,16 @@ class PreStop:
         before: Callable[[], None],
         after: Callable[[], None],
     ) -> None:
-        """`before` is called when the server is about to stop, `after` when `hand_over` (see `Decider`) has ended.
-        `wait`, which comes first, is that of `LastCopy`.
+        """Create the handler.
+
+        Args:
+            door: The channel on which the hook sends its request.
+            hand_over: Performs the switchover (see `FailoverMode.hand_over`).
+            wait: `LastCopy.wait`, which is called first.
+            before: Called before the switchover.
+            after: Called after the switchover, whatever its outcome.
         """
-        self._door = door
+        self._channel = door
         self._hand_over = hand_over
         self._before = before
         self._after = after
@@ -147,42 +155,40 @@ class PreStop:
         self._wait = wait
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Answer until `stopping` is set."""
+        """Handle requests until `stopping` is set."""
         while not stopping.is_set():
             beat()
-            token = self._door.asked()
+            token = self._channel.asked()
             if token:
-                self._wait(self._door.still(beat))
+                self._wait(self._channel.still(beat))
                 self._before()
-                became = self._hand_over(time.monotonic() + WITHIN_S)
-                self._log.info("handover", became)
+                outcome = self._hand_over(time.monotonic() + WITHIN_S)
+                self._log.info("handover", outcome)
                 self._after()
-                self._door.answer(token, became)
-            self._door.wait(1.0)
+                self._channel.answer(token, outcome)
+            self._channel.wait(1.0)
 
 
 def holds_writes(own_server: Callable[[], Link]) -> bool:
-    """Whether the own server lets clients' writes wait, as before all members stop for a pause; no where it can't be
-    asked.
-    """
+    """Return whether `CLIENT PAUSE` is in effect, as before an instance is paused. False on a connection error."""
     try:
         with own_server() as link:
-            told = link.ask(("INFO", "clients"))[0]
+            reply = link.ask(("INFO", "clients"))[0]
     except (OSError, MalformedReply):
         return False
-    return isinstance(told, bytes) and b"paused_reason:client_pause" in told
+    return isinstance(reply, bytes) and b"paused_reason:client_pause" in reply
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Handing the primary's role over before its server stops, where Sentinels decide who has it.
+# Switchover before shutdown in the `failover` topology, where Sentinels select the primary.
 
 LEAST_S = 1.0
-"""Less time than this is none to begin another try in."""
+"""The minimum number of seconds that must remain to start another attempt."""
 
 
 @dataclass(frozen=True)
 class SentinelSwitchover:
-    """Has the Sentinels and the servers hand the role over, with the very plan that `up` uses."""
+    """A switchover through the Sentinels, with the same planner that `pulumi up` uses."""
 
     environment: Environment
     watch: Watch
@@ -193,9 +199,9 @@ class SentinelSwitchover:
     log: Log
 
     def __call__(self, deadline: float) -> str:
-        """Hand over to the best replica, one after the other; what became of it. `deadline` is of the monotonic clock.
+        """Try the online replicas, highest offset first, until one takes over. Return a human-readable outcome.
 
-        Never raises.
+        `deadline` is a monotonic time. Never raises.
         """
         tried: set[Member] = set()
         while (state := self.watch.look_again(1.0)).serving:
@@ -205,36 +211,36 @@ class SentinelSwitchover:
             if best is None or time.monotonic() > deadline - LEAST_S:
                 return "no replica took over" if tried else "there is no replica in sync to hand over to"
             tried.add(best)
-            self._to(best, deadline)
+            self._switch_to(best, deadline)
         return f"the server is {state.phase}"
 
-    def _to(self, best: Member, deadline: float) -> None:
+    def _switch_to(self, best: Member, deadline: float) -> None:
         declared = self.known.declared
         if declared is None:
             return
         try:
             self.watchers().hand_over(
                 declared,
-                self._places,
+                self._endpoints,
                 best,
                 deadline_s=deadline - time.monotonic(),
-                may_go_on=lambda: self._until_done(best),
+                may_go_on=lambda: self._interrupt_when_done(best),
             )
         except Interrupted:
             pass
         except (ValkeyctlError, OSError) as error:
             self.log.warning("handover", f"the role couldn't be handed over to {best}: {error}")
 
-    def _until_done(self, best: Member) -> None:
+    def _interrupt_when_done(self, best: Member) -> None:
         live = of_dataset(self.watch.look_again(0.2))
         if live is None or (live.is_replica and self.named() == best):
             raise Interrupted("the role was handed over")
 
-    def _places(self) -> dict[Member, Endpoint]:
-        place = self.environment
-        known = {**self.addresses(), place.member: place.address}
+    def _endpoints(self) -> dict[Member, Endpoint]:
+        env = self.environment
+        known = {**self.addresses(), env.member: env.address}
         return {
-            member: Endpoint(member, f"{place.instance}-{member}", place.host_of(member), address, place.client_port)
+            member: Endpoint(member, f"{env.instance}-{member}", env.host_of(member), address, env.client_port)
             for member, address in known.items()
             if member in self.known.members
         }

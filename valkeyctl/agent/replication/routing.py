@@ -24,21 +24,21 @@ from valkeyctl.kube.labels import ROLE_LABEL, primary_service_name
 from valkeyctl.kube.status import write_empty
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Hangs up on clients of a server that isn't the primary any more.
+# Disconnection of clients after a demotion.
 #
-# A connection outlives the role: who keeps it is told READONLY for ever, or reads what is older and takes it for the
-# newest. So it is ended, but only when the Service leads to another member: before that a client would just come back.
+# A client that stays connected to a demoted primary gets READONLY errors forever, or reads stale data. So its
+# connection is closed, but only after the Service has stopped selecting this Pod; otherwise it would reconnect here.
 
 DISCONNECT_RETRY_S = 2.0
-"""The nodes hear of changed endpoints within a second or so: who has come back here meanwhile is sent away as well."""
+"""Seconds between rounds. Endpoint changes take about a second to propagate, so some clients reconnect here."""
 LOOK_S = 0.3
 ROUNDS = 2
 KINDS = ("normal", "pubsub")
-"""Whoever has subscribed is of the second kind, also where its writes come over the same connection, as with RESP 3."""
+"""The client types to disconnect. A subscriber has the type `pubsub` even if it also writes, as RESP3 allows."""
 
 
 class ClientDisconnector:
-    """Notices that the own server has lost the role, and sends its clients away. `look` is for one thread."""
+    """The part that closes client connections after the local server is demoted. Not thread-safe."""
 
     def __init__(
         self,
@@ -47,16 +47,20 @@ class ClientDisconnector:
         members: Callable[[], Collection[str]],
         log: Log,
     ) -> None:
-        """`own_server` gives a signed-in connection, or raises OSError or MalformedReply. `led_here`: whether writers
-        are led to this Pod; may raise what the API does. `members`: the addresses of the instance's Pods.
+        """Create the disconnector.
+
+        Args:
+            own_server: Returns an authenticated connection, or raises OSError or MalformedReply.
+            led_here: Returns whether the primary Service selects this Pod. May raise KubeError.
+            members: Returns the IP addresses of the instance's Pods.
         """
-        self._own_server, self._led_here, self._members, self._log = own_server, led_here, members, log
+        self._own_server, self._selects_this_pod, self._members, self._log = own_server, led_here, members, log
         self._was_primary = False
         self._rounds = 0
         self._next = float("-inf")
 
     def look(self, now: float, *, is_primary: bool) -> None:
-        """Do what is due after one look at the own server. Errors: those of the API."""
+        """Process one poll, and disconnect the clients if a round is due. Raises KubeError."""
         if is_primary:
             self._was_primary, self._rounds = True, 0
         elif self._was_primary:
@@ -64,37 +68,37 @@ class ClientDisconnector:
         if not self._rounds or now < self._next:
             return
         self._next = now + LOOK_S
-        if self._led_here():
+        if self._selects_this_pod():
             return
         try:
-            self._hang_up()
+            self._kill_clients()
         except (OSError, MalformedReply):
-            return  # the server ended, and its connections with it, or it is asked again
+            return  # Either the server has exited and closed its connections, or a later call retries.
         self._rounds, self._next = self._rounds - 1, now + DISCONNECT_RETRY_S
 
-    def _hang_up(self) -> None:
+    def _kill_clients(self) -> None:
         with self._own_server() as link:
-            told = link.ask(*(("CLIENT", "LIST", "TYPE", kind) for kind in KINDS))
-            lists = [one.decode(errors="replace") for one in told if isinstance(one, bytes)]
-            found = [client for one in lists for client in clients_in(one, self._members())]
-            if found:
-                link.ask(*(("CLIENT", "KILL", "ID", one) for one in found))
-        if found:
-            self._log.info("clients", f"{len(found)} connections ended: the primary is another one now")
+            replies = link.ask(*(("CLIENT", "LIST", "TYPE", kind) for kind in KINDS))
+            lists = [entry.decode(errors="replace") for entry in replies if isinstance(entry, bytes)]
+            client_ids = [client for entry in lists for client in clients_in(entry, self._members())]
+            if client_ids:
+                link.ask(*(("CLIENT", "KILL", "ID", entry) for entry in client_ids))
+        if client_ids:
+            self._log.info("clients", f"{len(client_ids)} connections ended: the primary is another one now")
 
 
 def clients_in(told: str, members: Collection[str]) -> Iterator[str]:
-    """The ids of those in an answer to CLIENT LIST that aren't the instance's own.
+    """Yield the IDs of the external clients in the `CLIENT LIST` reply `told`.
 
-    Its own are other members, system users, and whoever comes from within the Pod: by its loopback device, as `up`
-    does, or by its socket, whose path stands in the place of an address.
+    Internal clients are the addresses in `members`, system users (with the prefix `_`), and connections from within the
+    Pod: over loopback, as `pulumi up` connects, or over the Unix socket, whose path appears as the address.
     """
     for line in told.splitlines():
-        about = {name: value for name, _, value in (word.partition("=") for word in line.split(" "))}
-        own = _host(about["addr"]) in members or about.get("user", "").startswith("_")
-        here = _host(about["laddr"])
-        if not own and here not in ("127.0.0.1", "::1") and not here.startswith("/"):
-            yield about["id"]
+        fields = {name: value for name, _, value in (word.partition("=") for word in line.split(" "))}
+        internal = _host(fields["addr"]) in members or fields.get("user", "").startswith("_")
+        local_host = _host(fields["laddr"])
+        if not internal and local_host not in ("127.0.0.1", "::1") and not local_host.startswith("/"):
+            yield fields["id"]
 
 
 def _host(address: str) -> str:
@@ -102,59 +106,60 @@ def _host(address: str) -> str:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Says in the status whether the dataset holds keys, for whoever finds every disk empty some day.
+# The record of whether the dataset has keys, which tells data loss from an empty dataset if all disks are empty.
 #
-# Only who saw keys come or go says so. A server that starts without any may have lost them.
+# Only an agent that has seen keys, or seen them removed, writes it. A server that starts empty may have lost its data.
 
 KEYS_REPORT_RETRY_S = 15.0
-"""At least so long between two writes: a cache may be emptied and filled all the time."""
+"""The minimum number of seconds between writes, because a cache may be emptied and refilled constantly."""
 
 
 class KeyPresenceReporter:
-    """Looks at the own server while it is the primary. From one thread."""
+    """The part that records in the instance's status whether the primary has keys. Not thread-safe."""
 
     def __init__(self, environment: Environment, known: DesiredStateCache, api: Callable[[], Api]) -> None:
         self._environment = environment
         self._known = known
         self._api = api
-        self._seen: tuple[str, bool] | None = None
-        """The run of the server, and whether it held keys, at the last look."""
+        self._last_observed: tuple[str, bool] | None = None
+        """The server's run ID, and whether it had keys, at the last poll."""
         self._changed = False
         self._next = float("-inf")
 
     def look(self, live: DatasetState, now: float) -> None:
-        """Write it where it has changed, if only for a moment: an `up` may have seen that. Errors: those of the API;
-        then it is tried again after AGAIN_S.
+        """Update the status after any change, even a reverted one, which `pulumi up` may have recorded.
+
+        Does nothing without persistence. Raises KubeError, and then retries after `KEYS_REPORT_RETRY_S`.
         """
-        run_id, holds = seen = live.facts.get("run_id", ""), live.holds_keys
-        if seen != self._seen:
-            self._changed = holds or (self._seen is not None and self._seen[0] == run_id)
-            self._seen = seen
+        run_id, has_keys = observed = live.facts.get("run_id", ""), live.holds_keys
+        if observed != self._last_observed:
+            self._changed = has_keys or (self._last_observed is not None and self._last_observed[0] == run_id)
+            self._last_observed = observed
         if not self._changed or now < self._next:
             return
         self._next = now + KEYS_REPORT_RETRY_S
         declared = self._known.declared
         if declared is None or not declared.persistent:
             return
-        place = self._environment
-        write_empty(self._api(), place.namespace, place.instance, empty=not holds)
+        env = self._environment
+        write_empty(self._api(), env.namespace, env.instance, empty=not has_keys)
         self._changed = False
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The role labels of a dataset's Pods: for people, and for selectors of theirs. Nothing of ours relies on them.
+# The role labels of the Pods. They are for users and their selectors; this project does not rely on them.
 #
-# The agent to whose server clients are led labels all Pods, the others first, so that no two bear the primary's at a
-# time: a former primary that is lost with its node can't do it. Besides, each looks after its own Pod's label.
+# The primary's agent labels all Pods, because a former primary on a lost Kubernetes node cannot relabel itself. It
+# labels the others first, so that two Pods never have the primary label. Each agent also repairs its own Pod's label.
 
 LABEL_CHECK_S = 15.0
-"""Between two looks whether the own Pod's label is still there."""
+"""Seconds between checks of the local Pod's label."""
 CALM_S = 20.0
-"""So long a server has its role before the first of them: by then whoever leads has written it."""
+"""Seconds from a role change to the first check. By then, the primary's agent has written the label."""
 
 
 class RoleLabels:
-    """See the module. From one thread. Errors of both methods: those of the API."""
+    """The writer of the Pods' role labels. Not thread-safe. Its methods raise KubeError."""
 
     def __init__(self, environment: Environment, known: DesiredStateCache, api: Callable[[], Api], log: Log) -> None:
         self._environment = environment
@@ -165,15 +170,15 @@ class RoleLabels:
         self._next = float("-inf")
 
     def lead(self) -> None:
-        """Label all Pods, where clients are led to the own server. Idempotent."""
+        """Label the other Pods as replicas, and then this Pod as the primary. Idempotent."""
         for member in self._known.others:
-            # An `up` that takes members out takes the right to their Pods away before them.
+            # A scale-in revokes access to a Pod before it deletes the Pod.
             with suppress(ApiForbidden):
                 self._label(pod_name(self._environment.instance, member), Role.REPLICA)
         self._label(self._environment.pod, Role.PRIMARY)
 
     def look(self, role: Role, now: float) -> None:
-        """Put the own Pod's label right, now and then."""
+        """Repair the local Pod's label if a check is due."""
         if role is not self._role:
             self._role, self._next = role, now + CALM_S
         if now < self._next:
@@ -182,36 +187,37 @@ class RoleLabels:
         self._label(self._environment.pod, role)
 
     def _label(self, pod: str, role: Role) -> None:
-        """Write it, unless the Pod bears it or is gone."""
+        """Set a Pod's role label, unless it is already correct or the Pod does not exist."""
         path = path_of("v1", "pods", self._environment.namespace, pod)
-        found = self._api().find(path)
-        if found is None or (found["metadata"].get("labels") or {}).get(ROLE_LABEL) == role:
+        current = self._api().find(path)
+        if current is None or (current["metadata"].get("labels") or {}).get(ROLE_LABEL) == role:
             return
         self._api().merge(path, {"metadata": {"labels": {ROLE_LABEL: str(role)}}})
         self._log.info("clients", f"{pod} is labelled {role}")
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The part of the agent that leads clients to the right members: the endpoints, while its server is the primary.
+# The routing loop, which maintains the EndpointSlices while the local server is the primary.
 #
-# It writes them as soon as it is confirmed that its server is the primary, whenever the replicas in sync change, and
-# looks now and then whether they are still so. Where they name another member, it has its role confirmed after it has
-# read that: who was frozen, or cut off, doesn't know yet that it was replaced (ADR 0014). The role labels of the Pods
-# follow them. When its server has lost the role, it sends that one's clients away. An API server that doesn't answer
-# keeps it from all that, and nothing else.
+# It writes them when the primary role is confirmed and when the set of in-sync replicas changes, and checks them
+# periodically. If they select another member, it confirms the role after reading them, because a frozen or partitioned
+# primary may not know that it was replaced (ADR 0014). It also updates the role labels, and disconnects clients after a
+# demotion. An API server outage blocks these tasks but does not affect the server.
 
 SOURCE = "clients"
 CHECK_S = 15.0
-"""Between two looks whether what was written is still there."""
+"""Seconds between checks that the EndpointSlices are still correct."""
 FAILED_S = UNCONFIRMED_S = 1.0
 ASK_S = 0.5
 SILENT_S = 10.0
-"""Readers aren't led to a replica that is silent for so long, which says once a second how far it is: where its machine
-is lost, the primary goes on listing it for a minute."""
+"""Seconds without an acknowledgment after which a replica gets no more read traffic.
+
+Replicas acknowledge once a second, but a primary keeps listing a replica on a lost machine for a minute.
+"""
 
 
 class Clients:
-    """See the module. `run` is its thread, `look` one step of it."""
+    """The loop that routes clients to the primary and to the in-sync replicas."""
 
     def __init__(
         self,
@@ -225,10 +231,14 @@ class Clients:
         own_server: Callable[[], Link],
         by_up: bool,
     ) -> None:
-        """`primary` is who was decided to be the primary, as far as is known; `confirms` tells whether the own server
-        is that by what was decided after a time of the monotonic clock. With `by_up` nobody keeps it: then a server is
-        confirmed by whoever wrote it into the endpoints. `own_server` gives a signed-in connection, or raises OSError
-        or MalformedReply.
+        """Create the loop.
+
+        Args:
+            primary: Returns the primary according to the failover mode, or None if unknown.
+            confirms: Returns whether the local server is the primary by a decision made after the given monotonic time.
+            own_server: Returns an authenticated connection, or raises OSError or MalformedReply.
+            by_up: Whether the failover mode is manual. A primary then counts as confirmed only if the EndpointSlices
+                already select it.
         """
         self._runtime = runtime
         self._known = known
@@ -237,23 +247,23 @@ class Clients:
         self._primary = primary
         self._confirms = confirms
         self._by_up = by_up
-        self._written: tuple[Member, ...] | None = None
-        """The replicas in sync, when clients were last led here; None where they aren't, or nobody confirms it."""
-        self._seen: tuple[str, float] | None = None
-        """The version of the endpoints, and since when they are known to be of it."""
+        self._routed_replicas: tuple[Member, ...] | None = None
+        """The in-sync replicas at the last write, or None unless this Pod is the confirmed, selected primary."""
+        self._last_observed: tuple[str, float] | None = None
+        """The version of the EndpointSlices, and the monotonic time at which it was first read."""
         self._next = float("-inf")
-        self._told = ""
-        self._holding = KeyPresenceReporter(runtime.environment, known, api)
+        self._last_warning = ""
+        self._key_presence = KeyPresenceReporter(runtime.environment, known, api)
         self._labels = RoleLabels(runtime.environment, known, api, runtime.log)
-        place = runtime.environment
-        self._dismissal = ClientDisconnector(
-            own_server, self._is_led_here, lambda: (place.address, *peers.addresses().values()), runtime.log
+        env = runtime.environment
+        self._disconnector = ClientDisconnector(
+            own_server, self._is_selected, lambda: (env.address, *peers.addresses().values()), runtime.log
         )
         self.troubles: tuple[str, ...] = ()
-        """What only whoever leads can put right: a primary that nobody has confirmed, endpoints that were deleted."""
+        """The problems that need a reconcile: an unconfirmed primary, or deleted EndpointSlices."""
 
     def run(self) -> None:
-        """Work until the agent is asked to end."""
+        """Process each poll of the local server until the agent stops."""
         number = -1
         while not self._runtime.stopping.is_set():
             state = self._runtime.server.wait(after=number, timeout_s=0.5)
@@ -268,96 +278,100 @@ class Clients:
                 self._next = float("-inf")
             except ValkeyctlError as error:
                 self._next = time.monotonic() + FAILED_S
-                self._say(f"clients can't be led: {error}")
+                self._warn_once(f"clients can't be led: {error}")
             else:
-                self._told = ""
+                self._last_warning = ""
 
     def look(self, live: DatasetState, now: float) -> None:
-        """Do what is due after one look at the own server. Errors: those of the API."""
-        self._dismissal.look(now, is_primary=live.is_primary)
+        """Process one poll, and update endpoints, labels, connections and key presence as due. Raises KubeError."""
+        self._disconnector.look(now, is_primary=live.is_primary)
         if not live.is_primary:
-            self._written, self._seen, self._next, self.troubles = None, None, float("-inf"), ()
+            self._routed_replicas, self._last_observed, self._next, self.troubles = None, None, float("-inf"), ()
             self._labels.look(Role.REPLICA, now)
             return
         if not self._by_up and self._primary() != self._runtime.environment.member:
-            if self._written is not None:
-                self._written, self._next = None, float("-inf")
-            if self._seen is None and now >= self._next:
-                self._read()  # so that the very word that names it is newer, and nobody has to be asked again
+            if self._routed_replicas is not None:
+                self._routed_replicas, self._next = None, float("-inf")
+            if self._last_observed is None and now >= self._next:
+                self._read_slices()  # Read first, so that a later decision needs no second query.
             return
         replicas = tuple(sorted(in_sync(live, self._known.member_at, silent_s=SILENT_S)))
-        if now >= self._next or (self._written not in (None, replicas) and not self._told):
-            self._lead(replicas, now)
-        if self._written is not None:
-            self._holding.look(live, now)
+        if now >= self._next or (self._routed_replicas not in (None, replicas) and not self._last_warning):
+            self._route_here(replicas, now)
+        if self._routed_replicas is not None:
+            self._key_presence.look(live, now)
 
-    def _lead(self, replicas: tuple[Member, ...], now: float) -> None:
-        """Have the endpoints be right, if the own server is the primary still."""
-        place = self._runtime.environment
-        me = Endpoint(place.member, place.pod, place.host, place.address, place.client_port)
-        what = wanted(me, self._places(replicas))
-        found, since = self._read()
-        if not found.lead_to(place.pod) and (self._by_up or not self._confirms(since)):
-            self._written, self._next = None, now + (UNCONFIRMED_S if self._by_up else 0.0)
+    def _route_here(self, replicas: tuple[Member, ...], now: float) -> None:
+        """Update the EndpointSlices and the labels, provided that the local server is still the primary."""
+        env = self._runtime.environment
+        me = Endpoint(env.member, env.pod, env.host, env.address, env.client_port)
+        desired = wanted(me, self._endpoints_of(replicas))
+        slices, since = self._read_slices()
+        if not slices.lead_to(env.pod) and (self._by_up or not self._confirms(since)):
+            self._routed_replicas, self._next = None, now + (UNCONFIRMED_S if self._by_up else 0.0)
             return
-        for line in write_over(self._api(), found, what):
+        for line in write_over(self._api(), slices, desired):
             self._runtime.log.info(SOURCE, f"clients go to {line}")
-        if replicas != self._written:
+        if replicas != self._routed_replicas:
             self._labels.lead()
         self._labels.look(Role.PRIMARY, now)
-        self._written, self._next = replicas, now + CHECK_S
+        self._routed_replicas, self._next = replicas, now + CHECK_S
 
-    def _read(self) -> tuple[Slices, float]:
-        """The endpoints, and since when they are known to be as they are. Errors: those of the API."""
-        place = self._runtime.environment
+    def _read_slices(self) -> tuple[Slices, float]:
+        """Return the EndpointSlices, and the monotonic time at which their version was first read. Raises KubeError."""
+        env = self._runtime.environment
         try:
-            found = read_endpoints(self._api(), place.namespace, place.instance)
+            slices = read_endpoints(self._api(), env.namespace, env.instance)
         except ApiNotFound:
             self.troubles = ("the endpoints of its Services are missing",)
             raise
-        astray = self._by_up and not found.lead_to(place.pod)
-        self.troubles = ("it is a primary, and clients aren't led to it",) if astray else ()
-        if self._seen is None or self._seen[0] != found.version:
-            self._seen = (found.version, time.monotonic())
-        return found, self._seen[1]
+        not_selected = self._by_up and not slices.lead_to(env.pod)
+        self.troubles = ("it is a primary, and clients aren't led to it",) if not_selected else ()
+        if self._last_observed is None or self._last_observed[0] != slices.version:
+            self._last_observed = (slices.version, time.monotonic())
+        return slices, self._last_observed[1]
 
     def handed_over(self) -> None:
-        """The own server has given its role away by itself: where nobody else confirms that, bring clients there."""
+        """Route clients to the new primary after a preStop switchover. Only the manual failover mode needs this."""
         live = of_dataset(self._runtime.server.state)
         if not self._by_up or live is None or live.upstream is None:
             return
-        successor, place = self._known.member_at(live.upstream.host), self._runtime.environment
+        successor, env = self._known.member_at(live.upstream.host), self._runtime.environment
         try:
-            found = read_endpoints(self._api(), place.namespace, place.instance)
-            told = self._peers.ask(self._known.others, ASK_S)
-            if successor is None or successor not in told or not told[successor].is_primary:
+            slices = read_endpoints(self._api(), env.namespace, env.instance)
+            statuses = self._peers.ask(self._known.others, ASK_S)
+            if successor is None or successor not in statuses or not statuses[successor].is_primary:
                 return
-            others = [m for m, tale in told.items() if tale.linked and tale.upstream == successor]
-            write_over(self._api(), found, wanted(next(iter(self._places([successor])), None), self._places(others)))
+            others = [m for m, status in statuses.items() if status.linked and status.upstream == successor]
+            write_over(
+                self._api(),
+                slices,
+                wanted(next(iter(self._endpoints_of([successor])), None), self._endpoints_of(others)),
+            )
         except ValkeyctlError as error:
-            self._say(f"clients can't be led to {successor}: {error}")
+            self._warn_once(f"clients can't be led to {successor}: {error}")
 
-    def _is_led_here(self) -> bool:
-        """Whether writers are led to this Pod. Errors: those of the API."""
-        place = self._runtime.environment
-        known = self._api().find(slice_path(place.namespace, primary_service_name(place.instance)))
-        return known is not None and members_in(known) == (place.pod,)
+    def _is_selected(self) -> bool:
+        """Return whether the primary Service selects this Pod. Raises KubeError."""
+        env = self._runtime.environment
+        primary_slice = self._api().find(slice_path(env.namespace, primary_service_name(env.instance)))
+        return primary_slice is not None and members_in(primary_slice) == (env.pod,)
 
-    def _places(self, members: Sequence[Member]) -> list[Endpoint]:
-        """Where members are now, by the API server; not those that an `up` is taking out, with the right to ask."""
-        place, found = self._runtime.environment, list[Endpoint]()
+    def _endpoints_of(self, members: Sequence[Member]) -> list[Endpoint]:
+        """Look up the members' endpoints in the API server. Skips Pods to which a scale-in has revoked access."""
+        env, endpoints = self._runtime.environment, list[Endpoint]()
         for member in members:
             try:
-                pod = self._api().find(path_of("v1", "pods", place.namespace, pod_name(place.instance, member)))
+                pod = self._api().find(path_of("v1", "pods", env.namespace, pod_name(env.instance, member)))
             except ApiForbidden:
                 continue
-            endpoint = None if pod is None else endpoint_of(pod, place.namespace, place.instance, place.client_port)
+            endpoint = None if pod is None else endpoint_of(pod, env.namespace, env.instance, env.client_port)
             if endpoint is not None:
-                found.append(endpoint)
-        self._runtime.peers.learn({endpoint.member: endpoint.address for endpoint in found})
-        return found
+                endpoints.append(endpoint)
+        self._runtime.peers.learn({endpoint.member: endpoint.address for endpoint in endpoints})
+        return endpoints
 
-    def _say(self, text: str) -> None:
-        if text != self._told:
-            self._told = text
+    def _warn_once(self, text: str) -> None:
+        if text != self._last_warning:
+            self._last_warning = text
             self._runtime.log.warning(SOURCE, text)

@@ -1,4 +1,8 @@
-"""The startup gate of a replication group's member: holds the server's start and selects its primary."""
+"""The startup gate of a replication group's member: holds the server's start and selects its primary.
+
+The server container requests each start over an `IpcChannel`, as in a cluster. `FailoverMode.start_as` selects the
+role, and the gate renders the configuration just before it permits the start.
+"""
 
 from __future__ import annotations
 
@@ -17,22 +21,24 @@ from valkeyctl.agent.peers import Peers, RecentStatusCache, loads
 from valkeyctl.agent.replication.member_status import ReplicationMemberStatus, ReplicationStatusReporter
 from valkeyctl.dataplane.model import Address, Member
 
-# The gate of a dataset's member: no server starts before this agent permits it, and says whom it follows.
-#
-# The server's container asks through a `Door`, as a cluster's does. Who decides about the primary's role judges
-# (`deciding`); the files that the server starts with are rendered right before it is permitted.
-
 AT_REST_S = 1.0
 ASK_AGAIN_S = 0.1
 NOTICED_S = 0.02
-"""Between two looks whether the end of a server was noticed."""
+"""Seconds between checks of whether the monitor has noticed the server's exit."""
 ASK_S = 0.5
-"""How long the others' agents may take to answer."""
+"""The timeout of requests to peers, in seconds."""
 
 
 @dataclass(frozen=True)
 class GateContext:
-    """Whom a gate asks: who decides, what this member tells, the others, and who they are by what is declared."""
+    """The inputs of the gate's decision.
+
+    Attributes:
+        decider: The failover mode, which selects the role.
+        telling: The source of the local status.
+        peers: The peer API client.
+        declared: Returns the members to query.
+    """
 
     decider: FailoverMode
     telling: ReplicationStatusReporter
@@ -41,103 +47,105 @@ class GateContext:
 
 
 class ReplicationStartupGate:
-    """Judges each start. `listen` is to be called with every look at the server, `run` is its thread."""
+    """The gate that decides each start request. Call `listen` with every poll, and `run` in its own thread."""
 
     def __init__(self, environment: Environment, watch: Watch, log: Log) -> None:
-        """Make the door, so that the server's container finds it."""
+        """Create the IPC channel for the server container."""
         self._environment = environment
         self._watch = watch
         self._log = log
-        self._door = IpcChannel(environment.run / "start")
-        # An agent that comes back finds a server that it permitted before, or one that is about to start.
-        self._permitted = bool(self._door.answered())
-        self._seen = False
-        self._lately = RecentStatusCache[ReplicationMemberStatus](loads)
+        self._channel = IpcChannel(environment.run / "start")
+        # After an agent restart, a previously permitted server may be running or about to start.
+        self._permitted = bool(self._channel.answered())
+        self._server_seen = False
+        self._recent = RecentStatusCache[ReplicationMemberStatus](loads)
         self._verdict = ""
         self.holding_since: float | None = None
 
     @property
     def held(self) -> bool:
-        """Whether no server runs and none may start before this gate permits it."""
+        """Return whether no server is running and none can start until the gate permits it."""
         return not self._permitted
 
     @property
     def waits_for(self) -> str:
-        """Why a start that is asked for isn't permitted yet; "" when none is."""
+        """Return why the pending start is not permitted yet, or "" if no start is pending."""
         return self._verdict if self.holding_since is not None else ""
 
     def listen(self, state: ServerState) -> None:
-        """Notice the end of the server: what was permitted is over then."""
+        """Process a poll, and revoke the permission to start once the server has exited."""
         if state.phase is not Phase.DOWN:
-            self._seen = True
-        elif self._seen:
-            self._seen = self._permitted = False
-            self._door.take_back()
-            self._door.knock()
+            self._server_seen = True
+        elif self._server_seen:
+            self._server_seen = self._permitted = False
+            self._channel.take_back()
+            self._channel.knock()
 
     def run(self, court: GateContext, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Judge what is asked until `stopping` is set."""
+        """Handle start requests until `stopping` is set."""
         while not stopping.is_set():
             beat()
-            token = self._door.asked()
+            token = self._channel.asked()
             if token:
-                self._judge(token, court, stopping, beat)
+                self._handle_request(token, court, stopping, beat)
                 continue
             if self._permitted and self._watch.state.phase is Phase.DOWN:
-                self._door.ring()  # the last ring may have been lost with an agent that ended
-            self._door.wait(AT_REST_S)
+                self._channel.ring()  # The previous agent may have exited before it woke the script.
+            self._channel.wait(AT_REST_S)
 
-    def _judge(self, token: str, court: GateContext, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Stay with one request until it is answered, or another one has taken its place."""
+    def _handle_request(
+        self, token: str, court: GateContext, stopping: threading.Event, beat: Callable[[], None]
+    ) -> None:
+        """Evaluate one start request until it is answered or replaced by another."""
         self._permitted = False
         self._verdict = ""
-        asked_at = self.holding_since = time.monotonic()
-        while not stopping.is_set() and self._door.asked() == token:
+        requested_at = self.holding_since = time.monotonic()
+        while not stopping.is_set() and self._channel.asked() == token:
             beat()
             if self._watch.state.phase is not Phase.DOWN:
-                # Whoever asks is the container's only process: the server before it has ended, and that is about to be
-                # noticed.
+                # The requesting script is the container's only process, so the previous server has exited. Wait for the
+                # monitor to notice.
                 self._watch.poke()
-                self._door.wait(NOTICED_S)
+                self._channel.wait(NOTICED_S)
                 continue
-            told = court.peers.ask(court.declared(), ASK_S)
-            with_silent = self._lately.added_to(told)
-            verdict = _verdict_on(court, told, time.monotonic() - asked_at)
-            if isinstance(verdict, StartAs) and verdict.writable and len(with_silent) > len(told):
-                verdict = _verdict_on(court, with_silent, time.monotonic() - asked_at)
-            self._say(verdict)
+            statuses = court.peers.ask(court.declared(), ASK_S)
+            with_cached = self._recent.added_to(statuses)
+            verdict = _evaluate(court, statuses, time.monotonic() - requested_at)
+            if isinstance(verdict, StartAs) and verdict.writable and len(with_cached) > len(statuses):
+                verdict = _evaluate(court, with_cached, time.monotonic() - requested_at)
+            self._log_verdict(verdict)
             if isinstance(verdict, StartAs):
                 self._permit(token, verdict)
             else:
-                self._door.wait(ASK_AGAIN_S)
+                self._channel.wait(ASK_AGAIN_S)
         self.holding_since = None
 
     def _permit(self, token: str, verdict: StartAs) -> None:
-        place = self._environment
-        follow = None if verdict.follow is None else Address(place.host_of(verdict.follow), place.client_port)
+        env = self._environment
+        primary = None if verdict.follow is None else Address(env.host_of(verdict.follow), env.client_port)
         try:
-            render.follow(place, follow, writable=verdict.writable)
-            sentinels = acl.wanted(place)
-            render.write(place)
-            acl.note(place, sentinels)
+            render.follow(env, primary, writable=verdict.writable)
+            sentinels = acl.wanted(env)
+            render.write(env)
+            acl.note(env, sentinels)
         except (render.NotRendered, OSError) as error:
-            # The server's container ends with this as its last line: it then stands in the Pod's status.
+            # The container exits with this message, which then appears in the Pod's status.
             self._log.error("gate", f"the server can't start: {error}")
-            self._door.answer(token, str(error))
+            self._channel.answer(token, str(error))
         else:
             self._permitted = True
-            self._door.answer(token)
+            self._channel.answer(token)
             self._watch.poke()
 
-    def _say(self, verdict: StartAs | Wait) -> None:
-        """What is waited for is told once."""
+    def _log_verdict(self, verdict: StartAs | Wait) -> None:
+        """Log the verdict if it has changed."""
         if str(verdict) != self._verdict:
             self._verdict = str(verdict)
             warning = isinstance(verdict, StartAs) and verdict.warning
             (self._log.warning if warning else self._log.info)("gate", self._verdict)
 
 
-def _verdict_on(court: GateContext, told: Told, waited_s: float) -> StartAs | Wait:
+def _evaluate(court: GateContext, told: Told, waited_s: float) -> StartAs | Wait:
     try:
         me = court.telling.now()
     except (OSError, Unreadable) as error:
