@@ -47,47 +47,48 @@ from valkeyctl.dataplane.replication.parse import INFO
 from valkeyctl.kube.primary_lease import HolderIdentity, PrimaryLease, handed_to, reported
 
 LOOK_S = 0.3
-"""How long a look at the own server may take, where the last one would do too."""
+"""Seconds to wait for a fresh poll of the local server before falling back to the previous one."""
 HANDOVER_S = 5.0
 FRESH_S = 1.0
-"""How long words count that were given before the Lease was taken."""
+"""Seconds for which peer statuses collected before a write of the Lease are reused."""
 HURRY_S, REST_S = 0.1, 0.5
-"""Between two tries to stop writes, and between two looks whether that is due."""
+"""Seconds between demotion attempts (`HURRY_S`), and at most between checks of the soft deadline (`REST_S`)."""
 AGAIN_S = 15.0
-"""How long a handover that failed isn't tried again."""
+"""Seconds before a failed switchover is retried."""
 UNENDING_S = 1e9
 SOURCE = "primacy"
 
 
 class Server(Protocol):
-    """The own server, watched; `watch.Watch` is one."""
+    """The monitor of the local server, implemented by `monitor.Watch`."""
 
     @property
     def state(self) -> ServerState:
-        """The last look."""
+        """Return the result of the last poll."""
         ...
 
     def look_again(self, timeout_s: float) -> ServerState:
-        """A look that begins after this call, or the last one when the time is over."""
+        """Return a poll that starts after this call, or the last poll after `timeout_s` seconds."""
         ...
 
     def poke(self) -> None:
-        """Have it looked at now. Returns at once."""
+        """Trigger a poll without waiting for it."""
         ...
 
 
 class Others(Protocol):
-    """The other members' arbiters."""
+    """The HA loops of the other members."""
 
     def ask(self, own: LeasePeerStatus, members: frozenset[Member]) -> Mapping[Member, LeasePeerStatus]:
-        """The words that these members' arbiters give now; who doesn't answer in time isn't in it."""
+        """Send the status `own` to `members` and return their statuses, omitting those that time out."""
         ...
 
 
 class LeaseController:
-    """One member's. `turn` and `keep_in_time` are for one thread each, `hear` for any.
+    """The HA loop of one member.
 
-    Nothing here waits for the API server, and for servers and other agents only a second or so.
+    `turn` and `keep_in_time` each run on their own thread; `hear` may be called from any thread. No method waits for
+    the API server, and requests to servers and peers time out after about a second.
     """
 
     def __init__(
@@ -113,73 +114,77 @@ class LeaseController:
         wake: Callable[[], None],
         sleep: Callable[[float], None] = time.sleep,
     ) -> None:
-        """`connect` gives a signed-in connection to a member's server; the rest as for `Primacy`."""
+        """Store the dependencies.
+
+        `connect` returns an authenticated connection to a member's server, and `wake` triggers the next pass.
+        `runner.LeaseFailover` documents the other callbacks.
+        """
         self.instance, self.me, self.timing, self.wake = instance, me, timing, wake
         self._watch, self._held, self._connect = watch, held, connect
-        self._endpoint_of, self._declared, self._stands_still = endpoint_of, declared, stands_still
-        self.fence, self._memory, self.clerk = fence, memory, clerk
+        self._endpoint_of, self._declared, self._failover_disabled = endpoint_of, declared, stands_still
+        self.fence, self._persisted, self.clerk = fence, memory, clerk
         self._disk_trouble, self._loaded = disk_trouble, loaded
         self._others, self._now, self._log = others, clock, log
-        self._own = LocalServer(lambda: connect(me.member), fence, clock, sleep)
+        self._local = LocalServer(lambda: connect(me.member), fence, clock, sleep)
         self.in_sync: frozenset[Member] = frozenset()
-        self.leave_until = self._sought_at = self._not_again_before = float("-inf")
-        self._asked_at = self._relieved_at = float("-inf")
+        self.leave_until = self._failsafe_at = self._retry_switchover_at = float("-inf")
+        self._asked_at = self._disk_switchover_at = float("-inf")
         self.rests = False
-        """The own server is about to stop: it isn't made the primary again until another one has started."""
-        self._words: Mapping[Member, LeasePeerStatus] | None = None
-        self._lately = RecentStatusCache[LeasePeerStatus](lambda word: word.phase == Phase.LOADING, clock)
-        self._abreast_at: float | None = None
-        self._above_heard_at = clock()
+        """Whether the local server is about to stop. It is not promoted again until a new process has started."""
+        self._peer_statuses: Mapping[Member, LeasePeerStatus] | None = None
+        self._recent = RecentStatusCache[LeasePeerStatus](lambda status: status.phase == Phase.LOADING, clock)
+        self._in_sync_at: float | None = None
+        self._upstream_io_at = clock()
         self._acked_at: dict[Member, float] = {}
-        self._written = ReplicaOffsets()
-        self._told = ""
+        self._offsets = ReplicaOffsets()
+        self._last_message = ""
 
     def turn(self) -> bool:
-        """Decide once, and act; whether something is under way."""
+        """Run one pass: observe, decide and act. Return whether an action or a switchover is in progress."""
         state = self._watch.state
-        self._note(state)
-        situation = self._situation(state)
-        if situation.now - self._asked_at > FRESH_S:
-            self._words = None
-        action = rules.decide(replace(situation, words=self._words))
-        if not situation.busy:
-            self._words = None
+        self._record_poll(state)
+        lease_state = self._lease_state(state)
+        if lease_state.now - self._asked_at > FRESH_S:
+            self._peer_statuses = None
+        action = rules.decide(replace(lease_state, words=self._peer_statuses))
+        if not lease_state.busy:
+            self._peer_statuses = None
         if isinstance(action, Ask):
-            words = self._ask(situation)
-            words = self._with_silent({**words, **self._ask_above(situation, words)})
-            situation = replace(self._situation(self._watch.look_again(LOOK_S)), words=words)
-            action = rules.decide(situation)
-            if isinstance(action, Hold | Report) and not situation.own.is_primary:
-                # Whoever writes the Lease goes on by the same words: to ask anew those who are gone costs time.
-                self._asked_at, self._words = situation.now, words
-        self._say(action)
-        self._carry_out(action, situation)
-        yielding = situation.lease is not None and situation.lease.yielding is not None
+            statuses = self._ask(lease_state)
+            statuses = self._with_loading_peers({**statuses, **self._query_upstream(lease_state, statuses)})
+            lease_state = replace(self._lease_state(self._watch.look_again(LOOK_S)), words=statuses)
+            action = rules.decide(lease_state)
+            if isinstance(action, Hold | Report) and not lease_state.own.is_primary:
+                # Reuse these statuses after the write: querying dead peers again would cost another timeout.
+                self._asked_at, self._peer_statuses = lease_state.now, statuses
+        self._log_action(action)
+        self._execute(action, lease_state)
+        yielding = lease_state.lease is not None and lease_state.lease.yielding is not None
         return yielding or not isinstance(action, Idle)
 
     def rest(self) -> bool:
-        """Have the own server take no more writes, for good; whether that is sure. From any thread; returns within a
-        second or so.
+        """Demote the local server before it shuts down, and return whether that is confirmed.
 
-        It is about to save its data, and answers nobody meanwhile: watchdog.sh would end it in the middle of that.
+        The server does not respond while it saves its data, and watchdog.sh would kill it mid-save if the fence stayed
+        armed. Thread-safe; returns within about a second.
         """
         self.rests = True
-        stopped = self._own.stop_writes(None)
+        stopped = self._local.stop_writes(None)
         if stopped:
             self._log.info(SOURCE, "the own server takes no more writes: it is about to stop")
         return stopped
 
     @property
     def others(self) -> frozenset[Member]:
-        """The other members, declared or to be asked."""
+        """Return the other members in the spec and the other candidates."""
         spec = self._declared()
         declared = frozenset(spec.everybody) if spec is not None else frozenset[Member]()
-        return (declared | self._memory.candidates) - {self.me.member}
+        return (declared | self._persisted.candidates) - {self.me.member}
 
     def keep_in_time(self) -> float:
-        """Stop writes before the time for them is over, whatever the other threads are waiting for.
+        """Demote the local server if the soft deadline has passed, and return the seconds until the next check.
 
-        Returns after how many seconds to call it again.
+        This runs on its own thread, so that a blocked HA loop cannot delay the demotion.
         """
         until = self.fence.until
         left_s = REST_S if until is None else until - SOFT_S - self._now()
@@ -189,56 +194,58 @@ class LeaseController:
             self.fence.stand_down()
         else:
             was_primary = self._watch.state.serving and not self._watch.state.is_replica
-            if self._own.stop_writes(None) and was_primary:
+            if self._local.stop_writes(None) and was_primary:
                 self._log.warning(SOURCE, "the own server takes no more writes: the Lease isn't sure any more")
             self._watch.poke()
             self.wake()
         return HURRY_S
 
-    # --- seeing ------------------------------------------------------------------------------------------------------
+    # --- Observation -------------------------------------------------------------------------------------------------
 
-    def _note(self, state: ServerState) -> None:
-        """Remember of a look what is needed when the server doesn't tell any more."""
+    def _record_poll(self, state: ServerState) -> None:
+        """Record the facts from a poll that the rules still need after the server stops responding."""
         if not state.serving:
             return
-        if self._abreast_at is None:
-            # This agent has just begun: the server knows since when its link is down.
-            self._abreast_at = self._now() - max(0.0, float(state.facts.get("master_link_down_since_seconds", "0")))
-        leads = not state.is_replica and self.fence.until is not None
-        self._written.note(state)
-        if leads or self.rests:
-            self.in_sync = frozenset(self._listed(state))
-        if leads or (state.link_up and state.facts.get("master_sync_in_progress") == "0"):
-            self._memory.keep(state.facts.get("run_id", ""))
-            self._abreast_at = self._now()
-        self._note_who_is_heard(state, leads=leads)
+        if self._in_sync_at is None:
+            # The agent has just started, so take the age of the data from the server's own link downtime.
+            self._in_sync_at = self._now() - max(0.0, float(state.facts.get("master_link_down_since_seconds", "0")))
+        is_primary = not state.is_replica and self.fence.until is not None
+        self._offsets.note(state)
+        if is_primary or self.rests:
+            self.in_sync = frozenset(self._in_sync_replicas(state))
+        if is_primary or (state.link_up and state.facts.get("master_sync_in_progress") == "0"):
+            self._persisted.keep(state.facts.get("run_id", ""))
+            self._in_sync_at = self._now()
+        self._record_traffic(state, leads=is_primary)
 
-    def _note_who_is_heard(self, state: ServerState, *, leads: bool) -> None:
-        """A connection over which nothing comes any more may count as up for a minute: so go by what came."""
+    def _record_traffic(self, state: ServerState, *, leads: bool) -> None:
+        """Record when replication traffic last arrived, because a dead link can be reported as up for a minute."""
         now, facts = self._now(), state.facts
         if leads:
-            acked_at = {m: now - one.lag_s for m, one in self._replicas(state).items() if one.lag_s is not None}
+            acked_at = {
+                m: now - replica.lag_s for m, replica in self._replicas(state).items() if replica.lag_s is not None
+            }
             self._acked_at = {**self._acked_at, **acked_at}
         if not state.is_replica or facts.get("master_sync_in_progress") == "1":
-            self._above_heard_at = now
+            self._upstream_io_at = now
         elif state.link_up:
-            # Others have had what is written since, whoever followed this one before.
+            # This server now replicates from another, so acknowledgments from its time as the primary are obsolete.
             self._acked_at = {}
             heard_at = now - int(facts.get("master_last_io_seconds_ago", "0"))
-            self._above_heard_at = max(heard_at, self._above_heard_at)
+            self._upstream_io_at = max(heard_at, self._upstream_io_at)
 
-    def _listed(self, state: ServerState) -> dict[Member, Address]:
-        """The replicas in sync with the own server, each as that lists it."""
-        _, due = self._written.place
-        return {m: one.at for m, one in self._replicas(state).items() if due - one.offset <= MOST_LAG_BYTES}
+    def _in_sync_replicas(self, state: ServerState) -> dict[Member, Address]:
+        """Return the in-sync replicas of the local server, with the addresses under which it lists them."""
+        _, due = self._offsets.place
+        return {m: replica.at for m, replica in self._replicas(state).items() if due - replica.offset <= MOST_LAG_BYTES}
 
     def _replicas(self, state: ServerState) -> dict[Member, ListedReplica]:
-        """The members that the own server lists as online."""
-        spec, place = self._declared(), self._endpoint_of(self.me.member)
-        view = view_of(self._word(state), place)
+        """Return the members that the local server lists as online replicas."""
+        spec, local = self._declared(), self._endpoint_of(self.me.member)
+        view = view_of(self._status(state), local)
         if spec is None or view is None:
             return {}
-        at = {one.at: one for one in view.replicas if one.online}
+        at = {replica.at: replica for replica in view.replicas if replica.online}
         found: dict[Member, ListedReplica] = {}
         for member in spec.everybody:
             endpoint = self._endpoint_of(member)
@@ -247,8 +254,8 @@ class LeaseController:
                     found[member] = listed
         return found
 
-    def _situation(self, state: ServerState) -> LeaseState:
-        clerk, told = self.clerk, of_dataset(state)
+    def _lease_state(self, state: ServerState) -> LeaseState:
+        client, live = self.clerk, of_dataset(state)
         with self.fence.lock:
             return LeaseState(
                 now=self._now(),
@@ -256,39 +263,39 @@ class LeaseController:
                 timing=self.timing,
                 endpoint_of=self._endpoint_of,
                 spec=self._declared(),
-                stands_still=self._stands_still(),
-                own=self._word(state),
-                seen=clerk.seen,
-                anew=clerk.anew,
+                stands_still=self._failover_disabled(),
+                own=self._status(state),
+                seen=client.seen,
+                anew=client.anew,
                 until=self.fence.until,
-                renewed_at=clerk.renewed_at,
-                tried_at=clerk.tried_at,
-                sought_at=self._sought_at,
-                handed_since=clerk.handed_since,
-                in_touch_since=clerk.in_touch_since,
-                doubtful_until=clerk.doubtful_until,
-                abreast_at=self._now() if self._abreast_at is None else self._abreast_at,
-                above_heard_at=self._above_heard_at,
-                least_replicas=told.least_replicas if told is not None else 0,
+                renewed_at=client.renewed_at,
+                tried_at=client.tried_at,
+                sought_at=self._failsafe_at,
+                handed_since=client.handed_since,
+                in_touch_since=client.in_touch_since,
+                doubtful_until=client.doubtful_until,
+                abreast_at=self._now() if self._in_sync_at is None else self._in_sync_at,
+                above_heard_at=self._upstream_io_at,
+                least_replicas=live.least_replicas if live is not None else 0,
                 acked_at=self._acked_at,
-                busy=clerk.busy,
+                busy=client.busy,
                 in_sync=self.in_sync,
-                candidates=self._memory.candidates,
-                promised_until=self._memory.promised_until,
+                candidates=self._persisted.candidates,
+                promised_until=self._persisted.promised_until,
                 leave=self._now() < self.leave_until,
                 rests=self.rests,
-                not_again_before=self._not_again_before,
-                relieved_at=self._relieved_at,
+                not_again_before=self._retry_switchover_at,
+                relieved_at=self._disk_switchover_at,
             )
 
-    def _word(self, state: ServerState) -> LeasePeerStatus:
+    def _status(self, state: ServerState) -> LeasePeerStatus:
         until, now = self.fence.until, self._now()
         seen = self.clerk.seen
         holder = seen.lease.holder if seen is not None else None
         left_s = 0.0 if until is None else min(UNENDING_S, max(0.0, until - now))
-        kept = bool(self._memory.kept) and state.facts.get("run_id") == self._memory.kept
+        kept = bool(self._persisted.kept) and state.facts.get("run_id") == self._persisted.kept
         loaded = Data() if kept else self._loaded()
-        stream, due = self._written.place
+        stream, due = self._offsets.place
         return LeasePeerStatus(
             member=self.me.member,
             token=self.me.token,
@@ -307,46 +314,47 @@ class LeaseController:
         )
 
     def _ask(self, situation: LeaseState, asks_s: float = 0.0) -> Mapping[Member, LeasePeerStatus]:
-        return self._others.ask(replace(self._word(self._watch.state), asks=asks_s), situation.members)
+        return self._others.ask(replace(self._status(self._watch.state), asks=asks_s), situation.members)
 
-    def _with_silent(self, words: Mapping[Member, LeasePeerStatus]) -> Mapping[Member, LeasePeerStatus]:
-        """The same with those who are silent and were loading a moment ago: they have no less data for that."""
-        known = self._lately.added_to(words)
-        return {m: word if m in words else replace(word, writable_s=0.0) for m, word in known.items()}
+    def _with_loading_peers(self, words: Mapping[Member, LeasePeerStatus]) -> Mapping[Member, LeasePeerStatus]:
+        """Add the cached statuses of peers that were just loading and did not answer: they still have their data."""
+        known = self._recent.added_to(words)
+        return {m: status if m in words else replace(status, writable_s=0.0) for m, status in known.items()}
 
-    def _ask_above(
+    def _query_upstream(
         self, situation: LeaseState, words: Mapping[Member, LeasePeerStatus]
     ) -> Mapping[Member, LeasePeerStatus]:
-        """What the server tells that the own one follows, where its agent doesn't: it may be none that knows of Leases.
+        """Query the upstream server directly with `INFO` if its agent did not answer.
 
-        So it is while an instance is moved to, or from, another way of failing over, one Pod after the other.
+        That agent may not use the Lease, as during a rolling update to or from another failover mode.
         """
-        above = situation.upstream
-        if above is None or above == self.me.member or above in words:
+        upstream = situation.upstream
+        if upstream is None or upstream == self.me.member or upstream in words:
             return {}
         try:
-            link = self._connect(above)
+            link = self._connect(upstream)
         except (OSError, MalformedReply):
             return {}
         try:
-            told = fields_of(link.ask(INFO)[0])
+            info = fields_of(link.ask(INFO)[0])
         except (OSError, MalformedReply):
             return {}
         finally:
             link.close()
-        return {above: LeasePeerStatus(above, "", phase=str(Phase.SERVING), info=facts_of(told))}
+        return {upstream: LeasePeerStatus(upstream, "", phase=str(Phase.SERVING), info=facts_of(info))}
 
     def hear(self, theirs: LeasePeerStatus) -> LeasePeerStatus:
-        """Another arbiter gives its word: the own one in return, with a promise where that asks for one."""
+        """Answer a peer's request with the local status, and with a failsafe promise if one is requested and safe."""
         state = self._watch.look_again(LOOK_S)
         promised_s = self._promise(theirs, state) if theirs.asks > 0 else 0.0
-        return replace(self._word(state), promises_s=promised_s)
+        return replace(self._status(state), promises_s=promised_s)
 
     def _promise(self, asker: LeasePeerStatus, state: ServerState) -> float:
-        """Promise not to take over, for so many seconds; 0 where that can't be promised.
+        """Promise not to take over, and return the promised seconds; 0 is a refusal.
 
-        Noted before it is told. Who is armed may be promoted any moment: it promises nothing, and who has promised
-        isn't promoted (`_may_promote`).
+        A promise and a promotion exclude each other under the fence's lock. A member with an armed fence may be
+        promoted at any moment, so it refuses; a member that has promised is not promoted (`_may_promote`). The promise
+        is persisted before it is sent, so that it survives a restart of the agent.
         """
         with self.fence.lock:
             seen = self.clerk.seen
@@ -355,15 +363,15 @@ class LeaseController:
             if seen is not None and seen.lease.holder != asker.seat:
                 return 0.0
             promised_s = min(asker.asks, self.timing.promise_s)
-            self._memory.promise(self._now() + promised_s)
+            self._persisted.promise(self._now() + promised_s)
             return promised_s
 
     def _may_promote(self) -> bool:
-        return self._now() >= self._memory.promised_until
+        return self._now() >= self._persisted.promised_until
 
-    # --- doing -------------------------------------------------------------------------------------------------------
+    # --- Actions -----------------------------------------------------------------------------------------------------
 
-    def _carry_out(self, action: Action, situation: LeaseState) -> None:
+    def _execute(self, action: Action, situation: LeaseState) -> None:
         match action:
             case Idle() | Ask():
                 return
@@ -376,14 +384,14 @@ class LeaseController:
             case Expect(until=until):
                 self.fence.arm(until)
             case Promote():
-                if self._own.promote(self._may_promote):
+                if self._local.promote(self._may_promote):
                     self._log.warning(SOURCE, "the own server is the primary now")
             case StopWrites(to=to):
-                self._own.stop_writes(self._address_of(to))
+                self._local.stop_writes(self._address_of(to))
             case Follow(to=to):
-                self._own.follow(self._address_of(to) or NOBODY)
+                self._local.follow(self._address_of(to) or NOBODY)
             case Switchover(to=to):
-                self._hand_over(to)
+                self._switch_over(to)
         self._watch.look_again(LOOK_S)
         self.wake()
 
@@ -392,44 +400,47 @@ class LeaseController:
             case Hold():
                 self._hold(situation, action)
             case Give():
-                self._give(situation, action)
+                self._transfer(situation, action)
             case Report():
                 if situation.lease is not None:
                     self.clerk.submit(Job(reported(situation.lease, self.me), lambda _at, _written: None))
 
     def _hold(self, situation: LeaseState, action: Hold) -> None:
+        """Write the Lease with this Pod as the holder, and arm the fence if the write succeeds."""
         lease, spec, after = situation.lease, situation.spec, action.after
         if situation.anew is not None and situation.own.is_primary and situation.left_s > 0:
-            # Only who may take writes makes a Lease anew: so nobody else may. Should that be carried out late, when it
-            # may no longer, it has to wait for whoever does, as after a handover.
+            # Only a primary within its deadline recreates a deleted Lease, because no other server can be writable
+            # then. The request could be applied after that deadline, when another primary exists. Naming this Pod as
+            # the yielding holder makes it wait in that case, as a switchover target does.
             lease, after = situation.anew, self.me
         if lease is None:
             return
         alone = frozenset({self.me.member})
         candidates = frozenset(spec.members) if spec is not None else lease.candidates
         if situation.stands_still:
-            # Others may not know yet that they are to stand still too.
+            # Other agents may not have read that automatic failover is disabled, so remove them as candidates.
             candidates = alone
         if self.fence.until == ALONE and candidates != alone:
-            # Others may take over from now on: so the time has to end before that is written.
+            # This write lets other members take over, so the fence needs a finite deadline before it is sent.
             self.fence.arm(self._now() + self.timing.hard_s)
-        self._memory.note_candidates(candidates | lease.candidates)
+        self._persisted.note_candidates(candidates | lease.candidates)
 
         def held(sent_at: float, written: PrimaryLease) -> None:
             self.clerk.renewed_at = sent_at
-            self._memory.note_candidates(written.candidates)
+            self._persisted.note_candidates(written.candidates)
             only = written.candidates == alone
             with self.fence.lock:
-                if not self.rests:  # else it takes no writes, and must not be ended for it
+                if not self.rests:  # a stopping server is demoted; the watchdog must not kill it
                     self.fence.arm(ALONE if only else sent_at + self.timing.hard_s)
 
-        # While the former holder may take writes, its time counts as well, which may be a longer one.
+        # While the former holder may accept writes, keep its duration if that is the longer one.
         duration_s = max(self.timing.duration_s, lease.duration_s if after is not None else 0)
         serves = situation.own.is_primary
         body = handed_to(lease, self.me, candidates=candidates, yielding=after, duration_s=duration_s, serves=serves)
         self.clerk.submit(Job(body, held))
 
-    def _give(self, situation: LeaseState, action: Give) -> None:
+    def _transfer(self, situation: LeaseState, action: Give) -> None:
+        """Transfer the Lease. Except in a switchover, first confirm that the local server is demoted or down."""
         lease, spec = situation.lease, situation.spec
         if lease is None or spec is None:
             return
@@ -437,7 +448,7 @@ class LeaseController:
             ended = situation.own.phase == Phase.DOWN and situation.own.held
             if ended:
                 self.fence.stand_down()
-            elif not self._own.stop_writes(None):
+            elif not self._local.stop_writes(None):
                 return
         body = handed_to(
             lease,
@@ -449,48 +460,54 @@ class LeaseController:
         self.clerk.submit(Job(body, lambda _at, _written: None))
 
     def _seek_promises(self, situation: LeaseState) -> None:
-        """Go on without the API server, for as long as nobody else will take over."""
-        asked_at = self._sought_at = self._now()
+        """Extend the deadline without the API server if every other candidate promises not to take over.
+
+        The new deadline counts from before the request and ends `KILL_S` before the shortest promise does.
+        """
+        asked_at = self._failsafe_at = self._now()
         others = situation.others
-        words = self._ask(situation, self.timing.promise_s) if others else {}
-        promised = [words[member].promises_s if member in words else 0.0 for member in others]
-        least_s = min(promised, default=self.timing.promise_s)
-        if least_s > KILL_S:
-            self._extend(asked_at + least_s - KILL_S)
+        statuses = self._ask(situation, self.timing.promise_s) if others else {}
+        promised = [statuses[member].promises_s if member in statuses else 0.0 for member in others]
+        shortest_s = min(promised, default=self.timing.promise_s)
+        if shortest_s > KILL_S:
+            self._extend(asked_at + shortest_s - KILL_S)
             return
-        silent = ", ".join(str(one) for one in sorted(others) if one not in words or words[one].promises_s <= 0)
+        silent = ", ".join(
+            str(peer) for peer in sorted(others) if peer not in statuses or statuses[peer].promises_s <= 0
+        )
         self._log.warning(SOURCE, f"the Lease can't be renewed, and {silent} don't promise not to take over")
 
     def _extend(self, until: float) -> None:
+        """Extend the deadline, unless the fence was disarmed in the meantime."""
         with self.fence.lock:
             if self.fence.until is not None:
                 self.fence.arm(until)
 
-    def _hand_over(self, to: Member) -> None:
+    def _switch_over(self, to: Member) -> None:
         state = self._watch.look_again(LOOK_S)
-        listed, until = self._listed(state).get(to), self.fence.until
+        listed, until = self._in_sync_replicas(state).get(to), self.fence.until
         within_s = min(HANDOVER_S, 0.0 if until is None else until - SOFT_S - self._now() - 0.5)
         if listed is None or within_s < 1.0:
-            self._not_again_before = self._now() + AGAIN_S
+            self._retry_switchover_at = self._now() + AGAIN_S
             return
         try:
-            heir = self._connect(to)
+            target = self._connect(to)
         except (OSError, MalformedReply):
-            heir = None
+            target = None
 
         def hurry() -> None:
-            """Have the successor say how far it is; by itself it does so once a second."""
-            if heir is not None:
-                heir.tell(SAY_HOW_FAR)
+            """Make the target acknowledge its offset now instead of at its next one-second interval."""
+            if target is not None:
+                target.tell(SAY_HOW_FAR)
 
-        handed = self._own.hand_over(listed, within_s, hurry)
-        if heir is not None:
-            heir.close()
-        if not handed:
+        switched = self._local.hand_over(listed, within_s, hurry)
+        if target is not None:
+            target.close()
+        if not switched:
             self._log.warning(SOURCE, f"{to} didn't take the role over")
-            self._not_again_before = self._now() + AGAIN_S
+            self._retry_switchover_at = self._now() + AGAIN_S
         elif self._disk_trouble(state):
-            self._relieved_at = self._now()
+            self._disk_switchover_at = self._now()
 
     def _address_of(self, member: Member | None) -> Address | None:
         if member is None:
@@ -498,8 +515,8 @@ class LeaseController:
         endpoint = self._endpoint_of(member)
         return Address(endpoint.host, endpoint.port)
 
-    def _say(self, action: Action) -> None:
-        """What is done, or waited for, is told once."""
+    def _log_action(self, action: Action) -> None:
+        """Log an action or the reason for waiting, unless it repeats the previous message."""
         match action:
             case Idle(why=why) | Report(why=why):
                 text = why
@@ -519,7 +536,7 @@ class LeaseController:
                 text = "taking writes without the Lease, which nobody else may take now"
             case Switchover(to=to):
                 text = f"{to} is ready for the role"
-        if text != self._told:
-            self._told = text
+        if text != self._last_message:
+            self._last_message = text
             if text:
                 self._log.info(SOURCE, text)

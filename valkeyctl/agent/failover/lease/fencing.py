@@ -18,32 +18,35 @@ from valkeyctl.agent.failover.lease.state import ENOUGH_S, SOFT_S
 from valkeyctl.dataplane.model import Address, Member
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The dead man's switch: a file that says until when this Pod's server may take writes, watched by watchdog.sh.
+# The fence: a file with the deadline until which this Pod's server may accept writes. watchdog.sh enforces it.
 #
-# What holds at any moment, whatever is frozen or killed: a server takes writes only while the file says `primary` with
-# a time that isn't over (or `alone`). So the file says it before the server is made a primary, and `replica` only after
-# it is seen that the server is none and can't become one by what was sent to it before.
+# Invariant, whichever process is frozen or killed: the server accepts writes only while the file contains `alone`, or
+# `primary` with a deadline in the future. Two ordering rules maintain it:
+#
+# 1. Write `primary` or `alone` before the server is promoted.
+# 2. Write `replica` only after observing that the server is not a primary, and that no command sent earlier can still
+#    promote it.
 
 FENCE_FILE = "writable-until"
 ALONE = math.inf
-"""The end of a time that doesn't end: nobody may take over from this member."""
+"""The deadline of a member that is the only candidate: it never expires, because no other member may take over."""
 _REPLICA, _ALONE, _PRIMARY = "replica", "alone", "primary"
 
 
 Clock = Callable[[], float]
-"""Tells the time in seconds; `boot_time`, but in tests."""
+"""A function that returns the time in seconds: `boot_time`, except in tests."""
 
 
 def boot_time() -> float:
-    """Seconds since the machine was started, asleep or not: what /proc/uptime counts, in any container alike."""
+    """Return the seconds since boot, including suspend. This matches /proc/uptime in every container on the machine."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 class Fence:
-    """Writes the file. From any thread; `lock` is to be held over what has to agree with it."""
+    """The fence file. Thread-safe; hold `lock` across any operation that must stay consistent with the file."""
 
     def __init__(self, run: Path) -> None:
-        """Go on with what an agent before this one has written. Raises OSError where that isn't possible."""
+        """Resume from the file that a previous agent left in `run`, or write `replica`. May raise OSError."""
         self._path = run / FENCE_FILE
         self.lock = threading.RLock()
         text = self._path.read_text() if self._path.exists() else ""
@@ -53,11 +56,14 @@ class Fence:
 
     @property
     def until(self) -> float | None:
-        """Until when the server may take writes, as `boot_time` counts; None where it may not."""
+        """Return the hard deadline as a `boot_time` value; None if the server may not accept writes."""
         return self._until
 
     def arm(self, until: float) -> None:
-        """The server may take writes until then (ALONE: without an end). Never moves the end to an earlier time."""
+        """Allow writes until `until`, a `boot_time` value or `ALONE`.
+
+        A finite deadline never moves earlier, but it does replace `ALONE`.
+        """
         with self.lock:
             if self._until is not None and until <= self._until < ALONE:
                 return
@@ -65,7 +71,7 @@ class Fence:
             self._write(_ALONE if until == ALONE else f"{_PRIMARY} {int(until * 100)}")
 
     def stand_down(self) -> None:
-        """The server takes no writes, and isn't about to. Idempotent."""
+        """Disarm the fence. The caller must know that the server accepts no writes and is not about to. Idempotent."""
         with self.lock:
             if self._until is not None:
                 self._until = None
@@ -86,122 +92,130 @@ def _until(text: str) -> float | None:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What an agent must not forget as long as its Pod lives: its seat's token, whom it promised what, who may take over.
+# State that must survive a restart of the agent: the holder token, the failsafe promise and the candidates.
 #
-# It is on the memory volume that agent and server share. A Pod that is made anew has none of it: it has another seat,
-# and so it waits for a whole Lease before it takes anything, which is longer than any promise of its forerunner; unless
-# that was the only member and has given the Lease to it: then there was nobody to promise anything to.
+# The file is on the in-memory volume that the agent and the server share, so a replacement Pod starts without it.
+# Losing a promise that way is safe: the new Pod has a new token and waits for the Lease to expire before taking it,
+# which outlasts any promise of its predecessor. It skips that wait if its predecessor was the only member and
+# transferred the Lease to it, and in that case there was no peer to make a promise to.
 
 STATE_FILE = "primacy.json"
 
 
 class PersistentState:
-    """Reads the file once, and writes it before what changes is acted on. For one thread, or under its user's lock."""
+    """The state file, read once and rewritten before any change is acted on. Not thread-safe: callers synchronize."""
 
     def __init__(self, run: Path) -> None:
-        """Raises OSError where the volume can't be used."""
+        """Load the state from `run`, generating a token if there is none. Raises OSError if the volume is unusable."""
         self._path = run / STATE_FILE
-        told = _read(self._path)
-        self.token = str(told.get("token") or "") or os.urandom(6).hex()
-        self.promised_until = float(told.get("promised_until") or 0.0)
-        self.candidates = frozenset(Member(0, int(one)) for one in told.get("candidates") or ())
-        self.kept = str(told.get("kept") or "")
+        saved = _read(self._path)
+        self.token = str(saved.get("token") or "") or os.urandom(6).hex()
+        self.promised_until = float(saved.get("promised_until") or 0.0)
+        self.candidates = frozenset(Member(0, int(ordinal)) for ordinal in saved.get("candidates") or ())
+        self.kept = str(saved.get("kept") or "")
         self._write()
 
     def promise(self, until: float) -> None:
-        """Note until when nothing is taken and nobody promoted here, as `boot_time` counts."""
+        """Record a promise not to take the Lease or promote the server before `until`, a `boot_time` value."""
         self.promised_until = max(self.promised_until, until)
         self._write()
 
     def note_candidates(self, candidates: Iterable[Member]) -> None:
-        """Note who may take the Lease that is held here."""
+        """Record the members that may take the Lease from this holder."""
         if self.candidates != frozenset(candidates):
             self.candidates = frozenset(candidates)
             self._write()
 
     def keep(self, run_id: str) -> None:
-        """Note the server process whose data is known to be of this life: it was the primary, or followed one."""
+        """Record the run ID of a server process that has been the primary or in sync with one."""
         if self.kept != run_id:
             self.kept = run_id
             self._write()
 
     def _write(self) -> None:
-        told: dict[str, object] = {
+        saved: dict[str, object] = {
             "token": self.token,
             "promised_until": self.promised_until,
-            "candidates": sorted(one.ordinal for one in self.candidates),
+            "candidates": sorted(member.ordinal for member in self.candidates),
             "kept": self.kept,
         }
-        replace_file(self._path, json.dumps(told).encode())
+        replace_file(self._path, json.dumps(saved).encode())
 
 
 def _read(path: Path) -> dict[str, Any]:
     try:
-        told = json.loads(path.read_text())
+        saved = json.loads(path.read_text())
     except (FileNotFoundError, ValueError):
         return {}
-    return told if isinstance(told, dict) else {}
+    return saved if isinstance(saved, dict) else {}
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What is done to the own server: made the primary, stopped from taking writes, told whom to follow, handed over.
+# Role changes of the local server: promotion, demotion, change of primary and switchover.
 
 NOBODY = Address("127.0.0.1", 1)
-"""Where nobody listens: who follows it takes no writes, and keeps its data."""
+"""An address where nothing listens. A replica of it rejects writes and keeps its data."""
 ROLE: Command = ("INFO", "replication")
 PROCESS: Command = ("INFO", "server")
 HURRY_EVERY_S = 0.01
 
 
 class LocalServer:
-    """The own server, whose role agrees with the fence. From any thread."""
+    """Role changes of the local server, kept consistent with the fence. Thread-safe."""
 
     def __init__(self, connect: Callable[[], Link], fence: Fence, clock: Clock, sleep: Callable[[float], None]) -> None:
-        """`connect` gives a signed-in connection or raises OSError or MalformedReply."""
+        """Store the dependencies. `connect` returns an authenticated connection or raises OSError or MalformedReply."""
         self._connect = connect
         self._fence = fence
         self._now = clock
         self._sleep = sleep
-        self._unsure_of = ""
+        self._unconfirmed_run_id = ""
 
     def promote(self, may: Callable[[], bool]) -> bool:
-        """Make it the primary; whether it is. `may` is asked at the last moment, with the fence armed and locked.
+        """Run `REPLICAOF NO ONE` and return whether the server is now a primary.
 
-        Over a connection that was there before the fence is looked at: what is sent over it reaches only the process
-        that the fence will end, however late it arrives.
+        Nothing is sent unless the fence leaves `ENOUGH_S` before the soft deadline and `may` returns true. `may` is
+        called last, under the fence's lock.
+
+        The connection is opened before the fence is checked. However late the command arrives, it can therefore reach
+        only the process that this deadline covers, never a restarted one. If no reply arrives, the command may still
+        run later, so the run ID is recorded and `stop_writes` leaves the fence armed for that process.
         """
-        with self._talk() as link, self._fence.lock:
+        with self._connection() as link, self._fence.lock:
             until = self._fence.until
             if link is None or until is None or until - SOFT_S - self._now() < ENOUGH_S or not may():
                 return False
-            self._unsure_of = _run_id(link)
-            told = link.ask(("REPLICAOF", "NO", "ONE"), ROLE)[1]
-            self._unsure_of = ""
-            return fields_of(told).get("role") == "master"
+            self._unconfirmed_run_id = _run_id(link)
+            info = link.ask(("REPLICAOF", "NO", "ONE"), ROLE)[1]
+            self._unconfirmed_run_id = ""
+            return fields_of(info).get("role") == "master"
         return False
 
     def stop_writes(self, follow: Address | None) -> bool:
-        """Have it take no more writes; whether that is sure, and the fence told so. Keeps its data.
+        """Demote the server and disarm the fence; return whether both succeeded. The server keeps its data.
 
-        `follow` is whom it then follows. A replica is left as it is. While it hands its role over it refuses to be told
-        anything: then it becomes a replica soon, or is ended in time. Giving up the handover would make it a primary.
+        A primary becomes a replica of `follow`, or of `NOBODY` if that is None. A replica is left unchanged.
+
+        During `FAILOVER` the server rejects `REPLICAOF`, and this returns False with the fence still armed. The server
+        then either becomes a replica soon or is killed at the deadline. `FAILOVER ABORT` is not used, because it would
+        make the server a primary again.
         """
-        with self._talk() as link, self._fence.lock:
+        with self._connection() as link, self._fence.lock:
             if link is None:
                 return False
-            process, told = _run_id(link), fields_of(link.ask(ROLE)[0])
-            if told.get("role") == "master":
+            run_id, info = _run_id(link), fields_of(link.ask(ROLE)[0])
+            if info.get("role") == "master":
                 link.ask(("REPLICAOF", (follow or NOBODY).host, (follow or NOBODY).port))
-                told = fields_of(link.ask(ROLE)[0])
-            if not _is_settled_replica(told) or process == self._unsure_of:
+                info = fields_of(link.ask(ROLE)[0])
+            if not _is_settled_replica(info) or run_id == self._unconfirmed_run_id:
                 return False
             self._fence.stand_down()
             return True
         return False
 
     def follow(self, to: Address) -> bool:
-        """Have it, a replica, follow another one; whether it does."""
-        with self._talk() as link, self._fence.lock:
+        """Point the local replica at `to` and return whether it accepted. Does nothing to a primary."""
+        with self._connection() as link, self._fence.lock:
             if link is None:
                 return False
             if not _is_settled_replica(fields_of(link.ask(ROLE)[0])):
@@ -211,12 +225,17 @@ class LocalServer:
         return False
 
     def hand_over(self, listed: Address, within_s: float, hurry: Callable[[], None]) -> bool:
-        """Have it hand its role over to a replica, as it lists it; whether it has. It takes no writes meanwhile.
+        """Run `FAILOVER TO` and wait for the result. The server pauses writes in the meantime.
 
-        Returns False only where it surely has not and won't. `hurry` is called again and again until the other is
-        there.
+        Args:
+            listed: The target's address as the primary lists it in `INFO replication`.
+            within_s: The `TIMEOUT` of the command, in seconds.
+            hurry: Called before each poll, to make the target acknowledge its offset sooner.
+
+        Returns:
+            False only if the switchover certainly did not and will not happen. An unknown outcome returns True.
         """
-        with self._talk() as link:
+        with self._connection() as link:
             if link is None:
                 return False
             timeout_ms = max(1, int(within_s * 1000))
@@ -226,16 +245,19 @@ class LocalServer:
             deadline = self._now() + within_s + 1.0
             while self._now() < deadline:
                 hurry()
-                told = fields_of(link.ask(ROLE)[0])
-                if told.get("master_failover_state") == "no-failover":
-                    return told.get("role") == "slave"
+                info = fields_of(link.ask(ROLE)[0])
+                if info.get("master_failover_state") == "no-failover":
+                    return info.get("role") == "slave"
                 self._sleep(HURRY_EVERY_S)
-        # Unsure: whatever becomes of it, the Lease names the other one, and the fence ends this one in time.
+        # The outcome is unknown, so the Lease must stay with the target. The fence stops this server in either case.
         return True
 
     @contextmanager
-    def _talk(self) -> Generator[Link | None]:
-        """A connection; None where there is none. One that breaks off ends the block; what watches the server tells."""
+    def _connection(self) -> Generator[Link | None]:
+        """Yield a connection, or None if connecting fails.
+
+        A connection error ends the `with` block silently; the server monitor reports it.
+        """
         try:
             link = self._connect()
         except (OSError, MalformedReply):

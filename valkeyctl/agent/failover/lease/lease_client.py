@@ -1,4 +1,7 @@
-"""Reads and writes of the primary Lease, on threads that may block on the API server."""
+"""Reads and writes of the primary Lease, on threads that may block on the API server.
+
+No other part of Lease failover waits for the API server, so deadlines are enforced even when it does not respond.
+"""
 
 from __future__ import annotations
 
@@ -17,22 +20,19 @@ if TYPE_CHECKING:
     from valkeyctl.kube.client import Api, Object
     from valkeyctl.kube.errors import KubeError
 
-# Reads and writes the Lease, in threads that may wait for the API server as long as that takes.
-#
-# Nothing else of the arbiter waits for it: what is to be done in time is done whether it answers or not.
 
 ANSWER_S = 2.0
-"""How long the API server may take for one answer."""
+"""Timeout of one request to the API server, in seconds."""
 POLL_S = 0.5
-"""Between two looks at a Lease whose holder should have renewed it by now."""
+"""Seconds between reads of a Lease whose renewal is overdue."""
 REST_S = 5.0
-"""Between two looks at one that nobody renews."""
+"""Seconds between reads of a Lease that has no holder or expired long ago."""
 SOURCE = "primacy"
 
 
 @dataclass(frozen=True)
 class Place:
-    """Whose Lease it is, and for whom it is written."""
+    """The instance that the Lease belongs to, and the local holder identity."""
 
     namespace: str
     instance: str
@@ -40,15 +40,18 @@ class Place:
 
     @property
     def lease(self) -> str:
-        """The Lease's path."""
+        """Return the API path of the Lease."""
         return path_of_primacy(self.namespace, self.instance)
 
 
 @dataclass(frozen=True)
 class Job:
-    """Write `body`, made of the Lease as it was when that was decided; if somebody else wrote meanwhile, it is refused.
+    """A conditional write of the Lease.
 
-    `done` is called with when it was sent and what was written.
+    Attributes:
+        body: The object to write. It has the resourceVersion that the decision was based on, so the write fails if the
+            Lease has changed since.
+        done: Called on success with the time just before the request was sent, and the written Lease.
     """
 
     body: Object
@@ -56,7 +59,11 @@ class Job:
 
 
 class LeaseClient:
-    """`run` and `follow` are its threads; everything else is for any thread and returns at once."""
+    """The cached Lease and the threads that read and write it.
+
+    `run` and `follow` each need a thread. `submit` and the attributes, which `state.LeaseState` documents, are
+    thread-safe and do not block.
+    """
 
     def __init__(
         self,
@@ -68,43 +75,46 @@ class LeaseClient:
         log: Log,
         news: Callable[[], None],
     ) -> None:
-        """`api` makes the connection, in one of the threads, and may raise a KubeError; `news` is told of changes."""
+        """Store the dependencies.
+
+        `api` creates the API client on one of the threads and may raise KubeError. `news` is called after each change.
+        """
         self._place = place
         self._now = clock
         self._timing = timing
         self._make_api = api
         self._api: Api | None = None
         self._log = log
-        self._news = news
+        self._on_change = news
         self._lock = threading.RLock()
         self._work = threading.Event()
         self._job: Job | None = None
-        self._told = ""
+        self._last_warning = ""
         self.busy = False
         self.seen: Seen | None = None
         self.anew: PrimaryLease | None = None
         self.handed_since: float | None = None
         self.heard_at = self.in_touch_since = self.renewed_at = self.tried_at = self.doubtful_until = float("-inf")
-        self._asked_at = float("-inf")
+        self._polled_at = float("-inf")
 
     @property
     def in_touch(self) -> bool:
-        """Whether the API server was heard of lately."""
-        return self._now() - self.heard_at < self._silent_s
+        """Return whether the API server responded recently."""
+        return self._now() - self.heard_at < self._max_gap_s
 
     @property
-    def _silent_s(self) -> float:
-        """How long nothing is heard at most while all is well: a Lease that nobody renews is asked for now and then."""
+    def _max_gap_s(self) -> float:
+        """Return the longest normal gap between responses, in seconds. Even an idle Lease is polled every `REST_S`."""
         return max(REST_S, 1.5 * self._timing.renew_s) + ANSWER_S + POLL_S
 
-    def _heard(self) -> None:
+    def _record_response(self) -> None:
         now = self._now()
-        if now - self.heard_at >= self._silent_s:
+        if now - self.heard_at >= self._max_gap_s:
             self.in_touch_since = now
         self.heard_at = now
 
     def submit(self, job: Job) -> bool:
-        """Have the Lease written; False where another request is under way."""
+        """Queue a write of the Lease; return False if another write is in flight."""
         with self._lock:
             if self.busy:
                 return False
@@ -113,14 +123,14 @@ class LeaseClient:
         return True
 
     def run(self, stopping: threading.Event) -> None:
-        """Write what is submitted, and look where nobody tells."""
+        """Send queued writes, and poll the Lease when the watch is quiet, until `stopping` is set."""
         while not stopping.is_set():
             self.step()
-            self._work.wait(max(0.01, min(POLL_S, self._look_at() - self._now())))
+            self._work.wait(max(0.01, min(POLL_S, self._next_poll_at() - self._now())))
             self._work.clear()
 
     def step(self) -> None:
-        """Write what was submitted, or look where that is due; waits for the API server."""
+        """Send the queued write, or read the Lease if a poll is due. Blocks on the API server."""
         with self._lock:
             job = self._job
         if job is not None:
@@ -129,13 +139,13 @@ class LeaseClient:
             finally:
                 with self._lock:
                     self._job, self.busy = None, False
-                self._news()
-        elif self._now() >= self._look_at():
-            self._look()
+                self._on_change()
+        elif self._now() >= self._next_poll_at():
+            self._poll()
 
     def follow(self, stopping: threading.Event) -> None:
-        """Be told of every change at once."""
-        from valkeyctl.kube.client import Follow  # noqa: PLC0415 - imported when the server runs
+        """Watch the Lease until `stopping` is set. Raises RuntimeError if the watch thread dies."""
+        from valkeyctl.kube.client import Follow  # noqa: PLC0415 - deferred so that the server starts first
 
         while (api := self._connected()) is None:
             if stopping.wait(POLL_S):
@@ -145,7 +155,7 @@ class LeaseClient:
             api,
             path_of_primacy(place.namespace),
             primary_lease_name(place.instance),
-            seen=lambda known: None if known is None else self.note(known),
+            seen=lambda obj: None if obj is None else self.note(obj),
             failed=self._failed,
             pause_s=(POLL_S, REST_S),
         )
@@ -156,49 +166,49 @@ class LeaseClient:
                 raise RuntimeError("the watch of the Lease ended")
         watch.stop()
 
-    # --- within ------------------------------------------------------------------------------------------------------
+    # --- Internals ---------------------------------------------------------------------------------------------------
 
-    def _look_at(self) -> float:
-        """When to look by oneself: the watch tells of each renewal, so only when one is missing."""
+    def _next_poll_at(self) -> float:
+        """Return the time of the next poll. The watch delivers every renewal, so poll only when one is overdue."""
         pause_s = POLL_S
-        seen = self.seen
-        if seen is not None and (seen.lease.holder is None or self._now() - seen.since > 4 * seen.take_s):
+        cached = self.seen
+        if cached is not None and (cached.lease.holder is None or self._now() - cached.since > 4 * cached.take_s):
             pause_s = REST_S
-        quiet_until = float("-inf") if seen is None else seen.since + 1.5 * self._timing.renew_s
-        return max(self._asked_at + pause_s, quiet_until)
+        quiet_until = float("-inf") if cached is None else cached.since + 1.5 * self._timing.renew_s
+        return max(self._polled_at + pause_s, quiet_until)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         from valkeyctl.kube.errors import KubeError  # noqa: PLC0415
 
         api, before = self._connected(), self.seen
-        self._asked_at = self._now()
+        self._polled_at = self._now()
         if api is None:
             return
         try:
-            known = api.find(self._place.lease)
-            if known is None:
-                self._miss(api)
+            obj = api.find(self._place.lease)
+            if obj is None:
+                self._handle_missing(api)
                 return
-            self.note(known, before=before)
+            self.note(obj, before=before)
         except KubeError as error:
             self._failed(error)
         else:
-            self._told = ""
+            self._last_warning = ""
 
-    def _miss(self, api: Api) -> None:
-        """There is no Lease: somebody deleted it, or nobody is to decide by it any more."""
+    def _handle_missing(self, api: Api) -> None:
+        """Handle a missing Lease: prepare a replacement, unless automatic failover is no longer configured."""
         from valkeyctl.kube.desired_state import read_declared_dataset  # noqa: PLC0415
 
-        self._heard()
+        self._record_response()
         place = self._place
         state = read_declared_dataset(api, place.namespace, place.instance)
         if state is None or state.automatic_failover_s is None:
             self.anew = None
             return
-        made = new_primacy(place.namespace, place.instance, state.owner, duration_s=state.automatic_failover_s)
-        self.anew = parse_primacy(made, place.instance)
-        self._say("the Lease was deleted: the primary makes it anew, and where there is none, `pulumi up` does")
-        self._news()
+        replacement = new_primacy(place.namespace, place.instance, state.owner, duration_s=state.automatic_failover_s)
+        self.anew = parse_primacy(replacement, place.instance)
+        self._warn_once("the Lease was deleted: the primary makes it anew, and where there is none, `pulumi up` does")
+        self._on_change()
 
     def _write(self, job: Job) -> None:
         from valkeyctl.kube.errors import ApiConflict, ApiInvalid, KubeError  # noqa: PLC0415
@@ -208,37 +218,39 @@ class LeaseClient:
             return
         sent_at = self.tried_at = self._now()
         try:
-            known = api.replace(self._place.lease, job.body)
+            obj = api.replace(self._place.lease, job.body)
         except (ApiConflict, ApiInvalid):
-            # Somebody else wrote, a wish or that it is theirs; deleted it; or made it anew.
-            self._look()
+            # The Lease was modified, deleted or recreated since it was read.
+            self._poll()
         except KubeError as error:
             self._failed(error)
         else:
-            self.note(known)
-            job.done(sent_at, parse_primacy(known, self._place.instance))
+            self.note(obj)
+            job.done(sent_at, parse_primacy(obj, self._place.instance))
 
     def note(self, known: Object, *, before: Seen | None = None) -> None:
-        """Take in what was read. What is told late, after something newer, isn't taken for news.
+        """Cache a Lease object from the API server, unless it is not newer than the cached one.
 
-        But where it was asked for, and nothing else than `before` is known since, it is what the API server has now:
-        its store was brought back from a snapshot, whose versions are lower.
+        Watch events can arrive late, so an older resourceVersion is normally ignored. A direct read is different:
+        `before` is the cached Lease from when the read began. If the cache has not changed since, an older version
+        means that the API server's store was restored from a backup. That version is accepted, and `doubtful_until`
+        blocks promotion until the deadline of any later holder has passed.
         """
         now, lease = self._now(), parse_primacy(known, self._place.instance)
         with self._lock:
-            self._heard()
+            self._record_response()
             self.anew, last = None, self.seen
-            found = Seen(lease, now)
+            current = Seen(lease, now)
             if last is not None and not _is_newer(lease.version, last.lease.version):
                 if last is not before or lease.version == last.lease.version:
                     return
-                self.doubtful_until = now + max(last.take_s, found.take_s)
+                self.doubtful_until = now + max(last.take_s, current.take_s)
                 self._log.warning(SOURCE, "the API server has an older Lease than before, and that counts from now on")
-            handed = lease.holder == self._place.me and lease.yielding is not None
+            is_target = lease.holder == self._place.me and lease.yielding is not None
             same = last is not None and last.lease.yielding == lease.yielding
-            self.handed_since = (self.handed_since if same and self.handed_since else now) if handed else None
-            self.seen = found
-        self._news()
+            self.handed_since = (self.handed_since if same and self.handed_since else now) if is_target else None
+            self.seen = current
+        self._on_change()
 
     def _connected(self) -> Api | None:
         from valkeyctl.kube.errors import KubeError  # noqa: PLC0415
@@ -251,16 +263,16 @@ class LeaseClient:
         return self._api
 
     def _failed(self, error: KubeError) -> None:
-        self._say(f"the Lease can't be read or written: {error}")
+        self._warn_once(f"the Lease can't be read or written: {error}")
 
-    def _say(self, text: str) -> None:
-        if text != self._told:
-            self._told = text
+    def _warn_once(self, text: str) -> None:
+        if text != self._last_warning:
+            self._last_warning = text
             self._log.warning(SOURCE, text)
 
 
 def _is_newer(version: str, than: str) -> bool:
-    """Whether a resourceVersion comes after another: what a watch tells may be older than what was read meanwhile.
+    """Return whether one resourceVersion is later than another. A watch event can be older than a direct read.
 
     Source: https://kubernetes.io/docs/reference/using-api/api-concepts/#resource-versions (they grow as numbers).
     """

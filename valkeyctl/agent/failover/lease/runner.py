@@ -28,71 +28,74 @@ if TYPE_CHECKING:
     from valkeyctl.kube.client import Api
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Where the other agents are, by their Pods' DNS names: also when the API server can't be asked, or hasn't been.
+# Peer discovery by Pod DNS name, which works even when the API server is unreachable or has not been queried yet.
 
 EVERY_S = 15.0
 AGAIN_S = 1.0
-"""Between two looks for somebody who doesn't answer where he was."""
+"""Minimum seconds between DNS lookups while a peer does not answer at its cached address."""
 
 
 class PeerAddresses:
-    """Looks names up in a thread of its own, since that may take its time. The rest is for any thread."""
+    """A cache of the addresses of the members in `wanted`.
+
+    `run` resolves the names on its own thread, because DNS can block. The other methods are thread-safe.
+    """
 
     def __init__(self, host_of: Callable[[Member], str], family: socket.AddressFamily) -> None:
-        """`family` is that of the own address: the agents of an instance listen on one of a kind."""
+        """Create an empty cache. `family` is the local address family, which all agents of an instance share."""
         self._host_of = host_of
         self._family = family
-        self._found: dict[Member, str] = {}
-        self._now = threading.Event()
+        self._resolved: dict[Member, str] = {}
+        self._refresh = threading.Event()
         self.wanted: Collection[Member] = ()
 
     def addresses(self) -> Mapping[Member, str]:
-        """What was found last."""
-        return dict(self._found)
+        """Return the last resolved address of each member."""
+        return dict(self._resolved)
 
     def look_now(self) -> None:
-        """Somebody doesn't answer: look again soon."""
-        self._now.set()
+        """Request an early refresh, because a peer did not answer."""
+        self._refresh.set()
 
     def run(self, stopping: threading.Event) -> None:
-        """Look, until `stopping` is set."""
+        """Refresh the addresses until `stopping` is set."""
         while not stopping.wait(AGAIN_S):
             for member in sorted(self.wanted):
-                self._look(member)
-            self._now.wait(EVERY_S)
-            self._now.clear()
+                self._resolve(member)
+            self._refresh.wait(EVERY_S)
+            self._refresh.clear()
 
-    def _look(self, member: Member) -> None:
+    def _resolve(self, member: Member) -> None:
         try:
-            found = socket.getaddrinfo(self._host_of(member), None, self._family, socket.SOCK_STREAM)
+            results = socket.getaddrinfo(self._host_of(member), None, self._family, socket.SOCK_STREAM)
         except OSError:
-            return  # what was found before may still be right
-        self._found[member] = str(found[0][4][0])
+            return  # the cached address may still be valid
+        self._resolved[member] = str(results[0][4][0])
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The arbiter as a part of the agent: its threads, its letters, and what the other parts ask it.
+# The HA loop as a failover mode: its threads, its peer API and its interface to the rest of the agent.
 
 PATH = "/peer/primacy"
 ASK_S = 0.5
-"""How long the other agents may take to answer."""
+"""Timeout of a request to the other agents, in seconds."""
 SERVER_S = 0.3
-"""The same for another member's server."""
+"""Timeout of a request to another member's server, in seconds."""
 TURN_S, REST_S = 0.1, 0.5
-"""Between two decisions, where something is under way and where nothing is."""
+"""Seconds between passes of the HA loop while an action is in progress (`TURN_S`) and while idle (`REST_S`)."""
 API_AFTER_S = 1.0
-"""A server that doesn't run after that needs the API server to be asked; until then its start comes first."""
+"""Maximum seconds by which the Lease client is delayed to let the local server start first."""
 NOBODY_S = 1.0
-"""How long a replica that is to take over is looked for."""
+"""Seconds that a stopping primary waits for an in-sync replica before it gives up the switchover."""
 REST_WITHIN_S = 5.0
-"""How long a server that is busy is told again and again to take no more writes."""
+"""Seconds for which the demotion of a busy server is retried before shutdown."""
 
 
 class LeaseFailover:
-    """Holds, gives and takes the Lease for one member, and has its server take writes only while it holds it.
+    """The `FailoverMode` that lets the local server accept writes only while this member holds the Lease.
 
-    A `Decider`, and the one part of the agents that promotes a server where `VALKEY_AUTOMATIC_FAILOVER` is set: whoever
-    heals beside it says `decided_elsewhere` and `last_primary=holder`, and neither promotes nor hands over.
+    When `VALKEY_AUTOMATIC_FAILOVER` is set, this is the only part of the agent that promotes a server. The reconciler
+    then plans with `decided_elsewhere` and `last_primary=holder`, and neither promotes nor switches over.
     """
 
     def __init__(
@@ -114,31 +117,39 @@ class LeaseFailover:
         api: Callable[[], Api],
         on_change: Callable[[], None] = lambda: None,
     ) -> None:
-        """`watch` is the own server, watched; `held` the gate's word that no server runs and none may start.
+        """Wire up the HA loop, and create the fence file for watchdog.sh if it is missing.
 
-        `connect` gives a signed-in connection to the own server, or raises OSError or MalformedReply; `passwords` are
-        the instance's. `addresses` are where the other agents are; `endpoint_of` is where a member's server is, `host`
-        being what others are told to follow it as, and `address` "" while it isn't known. `declared` is what is
-        declared of the dataset, as far as is known (None: not yet); `stands_still`: it is declared that agents don't
-        fail over, and this one is only there until its Pod is replaced. `disk_trouble` is why the own server refuses
-        writes because of its disk, "" where it doesn't; `loaded` what it has loaded, where it has neither led nor
-        followed since. `api` makes the connection to the API server when it is first needed; it may raise a KubeError.
-        `on_change` is called when `primary` has changed: to write the endpoints and the label. It must be quick.
+        Args:
+            duration_s: The Lease duration, in seconds.
+            watch: The monitor of the local server.
+            held: Returns whether no server is running and the startup gate is closed.
+            connect: Returns an authenticated connection to the local server, or raises OSError or MalformedReply.
+            passwords: Returns the instance's passwords.
+            addresses: Returns the addresses of the other agents.
+            endpoint_of: Returns a member's endpoint. `host` is the name for `REPLICAOF`; `address` is "" while unknown.
+            declared: Returns the desired state, or None until it is known.
+            stands_still: Returns whether the spec disables automatic failover, so that this mode remains only until the
+                Pod is replaced.
+            disk_trouble: Returns the disk error that makes the local server reject writes, or "".
+            loaded: Returns the data that the server loaded at startup. Used until it has been a primary or in sync.
+            api: Creates the API client on first use. May raise KubeError.
+            on_change: Called when `primary` changes, to update the EndpointSlice and the role label. Must not block.
 
-        Makes the file that watchdog.sh watches, where there is none. Raises OSError where that isn't possible.
+        Raises:
+            OSError: The fence file or the state file cannot be read or written.
         """
-        place = environment
-        self._place, self._watch, self._addresses, self._on_change = place, watch, addresses, on_change
+        env = environment
+        self._env, self._watch, self._addresses, self._on_change = env, watch, addresses, on_change
         self.endpoint_of, self._passwords = endpoint_of, passwords
-        timing, memory, fence = Timing(duration_s), PersistentState(place.run), Fence(place.run)
-        me = HolderIdentity(place.member, memory.token)
+        timing, persisted, fence = Timing(duration_s), PersistentState(env.run), Fence(env.run)
+        me = HolderIdentity(env.member, persisted.token)
         self._wake = threading.Event()
-        self._letters = PeerApi(place, passwords, decode, PATH, "primacy ")
-        self._clerk = LeaseClient(
-            Place(place.namespace, place.instance, me), timing, api=api, clock=boot_time, log=log, news=self._wake.set
+        self._peer_api = PeerApi(env, passwords, decode, PATH, "primacy ")
+        self._lease_client = LeaseClient(
+            Place(env.namespace, env.instance, me), timing, api=api, clock=boot_time, log=log, news=self._wake.set
         )
-        self._arbiter = LeaseController(
-            place.instance,
+        self._controller = LeaseController(
+            env.instance,
             me,
             timing,
             watch=watch,
@@ -150,31 +161,31 @@ class LeaseFailover:
             disk_trouble=disk_trouble,
             loaded=loaded,
             fence=fence,
-            memory=memory,
-            clerk=self._clerk,
+            memory=persisted,
+            clerk=self._lease_client,
             others=self,
             clock=boot_time,
             log=log,
             wake=self._wake.set,
         )
-        self._asked_as: LeasePeerStatus | None = None
-        self._peers = Peers(place, self._letters, self._own_word, log)
-        family = socket.AF_INET6 if ":" in place.address else socket.AF_INET
-        self._names = PeerAddresses(place.host_of, family)
-        self._told: tuple[dict[Member, str], dict[Member, str]] = ({}, {})
-        self._told_primary: Member | None = None
+        self._sent_status: LeasePeerStatus | None = None
+        self._peers = Peers(env, self._peer_api, self._own_status, log)
+        family = socket.AF_INET6 if ":" in env.address else socket.AF_INET
+        self._names = PeerAddresses(env.host_of, family)
+        self._known_addresses: tuple[dict[Member, str], dict[Member, str]] = ({}, {})
+        self._notified_primary: Member | None = None
         self._role: tuple[Phase, bool] | None = None
         self._failed: BaseException | None = None
 
-    # --- for the other parts of the agent ----------------------------------------------------------------------------
+    # --- Interface to the rest of the agent --------------------------------------------------------------------------
 
     @property
     def paths(self) -> Mapping[str, Callable[[http.Request], http.Response]]:
-        """What the agent's port answers for this part, by path."""
-        return {PATH: self._hear}
+        """Return the HTTP handlers of this mode, by path."""
+        return {PATH: self._handle_peer_request}
 
     def listen(self, state: ServerState) -> None:
-        """To be called with every look at the server: a change of it is acted on at once."""
+        """Wake the HA loop if the server's phase or role changed. Call this after every poll."""
         role = (state.phase, state.is_replica)
         if role != self._role:
             self._role = role
@@ -182,52 +193,56 @@ class LeaseFailover:
 
     @property
     def holder(self) -> Member | None:
-        """Who holds the Lease, as last seen, however old that is; None where nobody does, or it isn't known."""
-        seen = self._clerk.seen
-        return seen.lease.holder.member if seen is not None and seen.lease.holder is not None else None
+        """Return the holder as last read, even if the Lease has expired; None if there is none or it is unknown."""
+        cached = self._lease_client.seen
+        return cached.lease.holder.member if cached is not None and cached.lease.holder is not None else None
 
     @property
     def is_primary(self) -> bool:
-        """Whether the own server is the primary by right now: it says so, and the Lease, or the promises, last."""
-        until, state = self._arbiter.fence.until, self._watch.state
+        """Return whether the local server is serving as a primary and its hard deadline has not passed."""
+        until, state = self._controller.fence.until, self._watch.state
         return until is not None and boot_time() < until and state.serving and not state.is_replica
 
     @property
     def primary(self) -> Member | None:
-        """The holder while its Lease hasn't run out as far as this member sees; itself only as `is_primary`."""
+        """Return the current primary, or None if it is unknown or the Lease has expired.
+
+        This is the local member only if `is_primary` is true. Otherwise it is the holder or, during a switchover, the
+        former holder.
+        """
         if self.is_primary:
-            return self._place.member
-        seen = self._clerk.seen
-        if seen is None or seen.lease.holder is None or boot_time() - seen.since >= seen.take_s:
+            return self._env.member
+        cached = self._lease_client.seen
+        if cached is None or cached.lease.holder is None or boot_time() - cached.since >= cached.take_s:
             return None
-        holder = (seen.lease.yielding or seen.lease.holder).member
-        return holder if holder != self._place.member else None
+        holder = (cached.lease.yielding or cached.lease.holder).member
+        return holder if holder != self._env.member else None
 
     def confirms(self, since: float) -> bool:
-        """Whether the own server is the primary by right now: until then nobody else can have become it."""
+        """Return `is_primary`. No request is needed: no other member can be promoted before the local deadline."""
         del since
         return self.is_primary
 
     def start_as(self, me: ReplicationMemberStatus, told: Told, waited_s: float) -> StartAs | Wait:
-        """The own server, which has ended, may always start: as a replica. Notes that it takes no writes."""
+        """Let the exited server start, always as a replica, and disarm the fence."""
         del me, told, waited_s
-        self._arbiter.rests = False
-        self._arbiter.fence.stand_down()
+        self._controller.rests = False
+        self._controller.fence.stand_down()
         holder = self.holder
-        if holder is None or holder == self._place.member:
+        if holder is None or holder == self._env.member:
             return StartAs("the Lease will say who takes writes")
         return StartAs(f"{holder} holds the Lease", follow=holder)
 
     def hand_over(self, deadline: float) -> str:
-        """Hand the role over before the server stops; what became of it, for people. Waits until it is done.
+        """Switch over before the server stops, wait for the result, and return it as a log message.
 
-        `deadline` by the monotonic clock. Where the server isn't the primary it returns at once. One that answers
-        nobody for a moment, as when it forks to copy everything, is no less the primary, until its time is over.
+        `deadline` is a `time.monotonic` value. Returns immediately if the server is not a primary. A primary that is
+        briefly unresponsive, as during the fork for a full sync, still counts as one while its fence is armed.
         """
         began_at, was_primary = time.monotonic(), False
         while (now := time.monotonic()) < deadline:
             state = self._watch.look_again(LOOK_S)
-            if state.phase is Phase.SILENT and self._arbiter.fence.until is not None:
+            if state.phase is Phase.SILENT and self._controller.fence.until is not None:
                 time.sleep(TURN_S / 2)
                 continue
             if not state.serving:
@@ -235,105 +250,105 @@ class LeaseFailover:
             if state.is_replica:
                 return "handed over: the server is a replica now" if was_primary else "the server is a replica"
             was_primary = True
-            self._arbiter.leave_until = boot_time() + (deadline - now)
+            self._controller.leave_until = boot_time() + (deadline - now)
             self._wake.set()
-            if not self._arbiter.in_sync and now - began_at > NOBODY_S and self._arbiter.rest():
+            if not self._controller.in_sync and now - began_at > NOBODY_S and self._controller.rest():
                 return "there is no replica in sync to hand over to"
             time.sleep(TURN_S / 2)
-        self._arbiter.rest()
+        self._controller.rest()
         return "no replica took over in time"
 
     def rest(self) -> None:
-        """See `Decider.rest`. The server takes no more writes from now on, so that its time doesn't matter."""
+        """Demote the server and disarm the fence, so that the watchdog cannot interrupt its shutdown."""
         deadline = time.monotonic() + REST_WITHIN_S
-        while not self._arbiter.rest() and self._watch.state.phase is not Phase.DOWN and time.monotonic() < deadline:
+        while not self._controller.rest() and self._watch.state.phase is not Phase.DOWN and time.monotonic() < deadline:
             time.sleep(TURN_S)
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Decide and act, until `stopping` is set. Asks the API server once the own server runs, or after a second."""
+        """Start the helper threads and run the HA loop until `stopping` is set. Re-raises a helper thread's error."""
         helpers: dict[str, Callable[[], None]] = {
             "primacy-names": lambda: self._names.run(stopping),
-            "primacy-fence": lambda: self._keep_in_time(stopping),
-            "primacy-lease": lambda: self._later(stopping, lambda: self._clerk.run(stopping)),
-            "primacy-follow": lambda: self._later(stopping, lambda: self._clerk.follow(stopping)),
+            "primacy-fence": lambda: self._enforce_deadline(stopping),
+            "primacy-lease": lambda: self._after_server_start(stopping, lambda: self._lease_client.run(stopping)),
+            "primacy-follow": lambda: self._after_server_start(stopping, lambda: self._lease_client.follow(stopping)),
         }
         for name, work in helpers.items():
-            threading.Thread(target=self._help, args=(name, work, stopping), name=name, daemon=True).start()
+            threading.Thread(target=self._run_helper, args=(name, work, stopping), name=name, daemon=True).start()
         while not stopping.is_set():
             beat()
             if self._failed is not None:
                 raise self._failed
-            self._names.wanted = self._arbiter.others
-            busy = self._arbiter.turn()
-            self._tell_changes()
+            self._names.wanted = self._controller.others
+            busy = self._controller.turn()
+            self._notify_primary_change()
             self._wake.wait(TURN_S if busy else REST_S)
             self._wake.clear()
 
-    # --- letters -----------------------------------------------------------------------------------------------------
+    # --- Peer API ----------------------------------------------------------------------------------------------------
 
     def ask(self, own: LeasePeerStatus, members: frozenset[Member]) -> Mapping[Member, LeasePeerStatus]:
-        """Ask other arbiters, all at once; who doesn't answer in time isn't among the answers."""
-        self._learn()
-        self._asked_as = own
-        words = self._peers.ask(members, ASK_S)
-        if len(words) < len(members):
+        """Send the status `own` to `members` in parallel and return their statuses, omitting those that time out."""
+        self._update_addresses()
+        self._sent_status = own
+        statuses = self._peers.ask(members, ASK_S)
+        if len(statuses) < len(members):
             self._names.look_now()
-        return words
+        return statuses
 
-    def _learn(self) -> None:
-        """Of what the API server told and what names say, whatever has changed last is where a member is."""
-        for before, told in zip(self._told, (self._addresses(), self._names.addresses()), strict=True):
-            news = {member: at for member, at in told.items() if before.get(member) != at}
-            before.update(news)
-            self._peers.learn(news)
+    def _update_addresses(self) -> None:
+        """Update the peer addresses from the API server and DNS. The source that changed last wins."""
+        for before, current in zip(self._known_addresses, (self._addresses(), self._names.addresses()), strict=True):
+            changed = {member: at for member, at in current.items() if before.get(member) != at}
+            before.update(changed)
+            self._peers.learn(changed)
 
-    def _own_word(self) -> LeasePeerStatus:
-        assert self._asked_as is not None  # noqa: S101 - `ask` has just set it
-        return self._asked_as
+    def _own_status(self) -> LeasePeerStatus:
+        assert self._sent_status is not None  # noqa: S101 - `ask` has just set it
+        return self._sent_status
 
-    def _hear(self, asked: http.Request) -> http.Response:
-        """Another arbiter gives its word, and asks for ours, and perhaps for a promise."""
+    def _handle_peer_request(self, asked: http.Request) -> http.Response:
+        """Handle a peer's status request, which may also request a failsafe promise."""
         if asked.method != "POST":
             return http.Response(405, b"arbiters ask by POST\n", {"Allow": "POST"})
         try:
-            theirs, nonce = self._letters.read_question(asked)
+            peer, nonce = self._peer_api.read_question(asked)
         except NotOurs as error:
             return http.Response(403, f"{error}\n".encode())
-        return self._letters.answer(theirs.member, nonce, self._arbiter.hear(theirs))
+        return self._peer_api.answer(peer.member, nonce, self._controller.hear(peer))
 
     def _connected(self, connect: Callable[[], Link], member: Member) -> Link:
-        if member == self._place.member:
+        if member == self._env.member:
             return connect()
         endpoint = self.endpoint_of(member)
-        # Never by name: who decides must not wait for DNS, of which a part may be lost with the primary's node.
+        # Connect by IP address: the HA loop must not wait for DNS, which may have failed with the primary's machine.
         address = self._peers.addresses().get(member) or endpoint.address
         if not address:
             raise ConnectionError(f"nobody knows where {member} is")
-        return connected(address, endpoint.port, self._passwords(), SERVER_S, secure=secure(self._place))
+        return connected(address, endpoint.port, self._passwords(), SERVER_S, secure=secure(self._env))
 
-    # --- threads -----------------------------------------------------------------------------------------------------
+    # --- Threads -----------------------------------------------------------------------------------------------------
 
-    def _keep_in_time(self, stopping: threading.Event) -> None:
-        while not stopping.wait(self._arbiter.keep_in_time()):
+    def _enforce_deadline(self, stopping: threading.Event) -> None:
+        while not stopping.wait(self._controller.keep_in_time()):
             pass
 
-    def _tell_changes(self) -> None:
-        if self.primary != self._told_primary:
-            self._told_primary = self.primary
+    def _notify_primary_change(self) -> None:
+        if self.primary != self._notified_primary:
+            self._notified_primary = self.primary
             self._on_change()
 
-    def _later(self, stopping: threading.Event, work: Callable[[], None]) -> None:
-        """Importing what speaks to the API server takes its time, which the start of the server comes before."""
+    def _after_server_start(self, stopping: threading.Event, work: Callable[[], None]) -> None:
+        """Run `work` once the server has started or `API_AFTER_S` has passed: importing the API client is slow."""
         deadline = time.monotonic() + API_AFTER_S
         while self._watch.state.phase is Phase.DOWN and time.monotonic() < deadline:
             if stopping.wait(TURN_S / 2):
                 return
         work()
 
-    def _help(self, name: str, work: Callable[[], None], stopping: threading.Event) -> None:
+    def _run_helper(self, name: str, work: Callable[[], None], stopping: threading.Event) -> None:
         try:
             work()
-        except BaseException as error:  # noqa: BLE001 - whatever it was, it ends the process
+        except BaseException as error:  # noqa: BLE001 - re-raised by `run`, which ends the process
             self._failed = error
         else:
             if not stopping.is_set():

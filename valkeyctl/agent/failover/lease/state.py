@@ -17,50 +17,53 @@ from valkeyctl.dataplane.view import ReplicaLink, Unreachable, Why
 from valkeyctl.kube.primary_lease import HolderIdentity, PrimaryLease
 
 # ----------------------------------------------------------------------------------------------------------------------
-# How the Lease's duration is shared out: who may do what for how long.
+# Timing. The package docstring shows the resulting timeline.
 
 KILL_S = 0.5
-"""So long before a Lease can be another's the loop in start.sh ends a server that still may take writes."""
+"""Seconds before the end of the Lease duration at which watchdog.sh kills a server that may still accept writes."""
 SOFT_S = 1.0
-"""So long before that the agent itself has its server take no more writes, and keep its data."""
+"""Seconds before the hard deadline at which the agent demotes its server, which keeps the data in memory."""
 WAIT_S = 0.5
-"""So much longer than the holder's duration the others wait: clocks run at slightly different speeds."""
+"""Seconds that other members wait beyond the Lease duration, because clocks run at slightly different speeds."""
 ENOUGH_S = 0.75
-"""Less than this before the soft end nobody is promoted any more."""
+"""Minimum seconds that must remain before the soft deadline for a server to be promoted."""
 
 RETRY_S = 0.5
-"""Between two tries of a request to the API server that failed."""
+"""Seconds between retries of a failed request to the API server."""
 
 
 @dataclass(frozen=True)
 class Timing:
-    """All in seconds; counted from before the request that renewed the Lease.
+    """The intervals that follow from the Lease duration, in seconds.
 
-    At `soft_s` the agent stops writes, at `hard_s` the server is killed. `renew_s` is between two renewals, `promise_s`
-    how long a promise not to take the Lease holds.
+    Deadlines count from just before the request that renewed the Lease was sent.
     """
 
     duration_s: int = 10
 
     @property
     def renew_s(self) -> float:
+        """Return the interval between renewals."""
         return self.duration_s / 5
 
     @property
     def soft_s(self) -> float:
+        """Return the soft deadline, at which the agent demotes its server."""
         return self.hard_s - SOFT_S
 
     @property
     def hard_s(self) -> float:
+        """Return the hard deadline, at which watchdog.sh kills the server."""
         return self.duration_s - KILL_S
 
     @property
     def promise_s(self) -> float:
+        """Return how long a failsafe promise not to take over lasts."""
         return float(self.duration_s)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What the arbiters of two members tell each other, and how that travels as JSON.
+# The status that the HA loops exchange, and its JSON encoding.
 
 FACTS = frozenset(
     {
@@ -89,33 +92,36 @@ FACTS = frozenset(
         "valkey_version",
     }
 )
-"""The fields of INFO by which servers are compared (`dataplane.replication.parse.server_view`), but for lists."""
+"""The `INFO` fields used to compare servers (`dataplane.replication.parse.server_view`), except `dbN` and `slaveN`."""
 
 PING_S = 10
-"""Every how many seconds a primary says something that has nothing to say (`repl-ping-replica-period`)."""
+"""Seconds between the pings that an idle primary sends to its replicas (`repl-ping-replica-period`)."""
 
 
 @dataclass(frozen=True)
 class LeasePeerStatus:
-    """One member's word of itself.
+    """The status that a member's HA loop sends to its peers, both as a request and as a response.
 
-    `info` are the fields of its server's INFO that tell its role and its data, empty while it doesn't serve; `phase` is
-    how that server is, `held` that none runs and none may start. `kept` tells that its data is of this life: it has
-    been the primary, or followed one, since its server started.
-
-    `writable_s` is for how long its server may take writes from now on, 0 where it may not. `in_touch` says that it
-    has heard of the API server lately, so that it could take the Lease. `disk_works` says that its server, as far as
-    that knows, doesn't refuse writes because of its disk.
-
-    `logged_at` is when the log was last written to that its server loaded, in seconds of the epoch by the clock of the
-    member's machine; 0 where it loaded none, or its data is of this life.
-    `full_log` says that this log has all that its server ever acknowledged.
-
-    `stream` and `due` are how far replicas must have come that kept up with its server when that led last
-    (`agent.failover.candidates`); "" and 0 where that isn't known.
-
-    A question with `asks` asks for a promise not to take over for so many seconds; `promises_s` answers that, with 0
-    for a refusal. `holder` is whom the teller knows to hold the Lease.
+    Attributes:
+        member: The sender.
+        token: The token in the sender's holder identity.
+        phase: The server's `monitor.Phase`.
+        held: Whether no server is running and the startup gate is closed.
+        kept: Whether the server has been the primary, or in sync with one, since it started. If not, the age of its
+            data is unknown.
+        info: The `INFO` fields that describe role and data. None while the server is not serving.
+        writable_s: Seconds until the hard deadline; 0 if the server may not accept writes.
+        in_touch: Whether the agent reached the API server recently, and so could take the Lease.
+        disk_works: Whether the server is serving and reports no disk error that makes it reject writes.
+        logged_at: Modification time of the AOF that the server loaded, as Unix time on the member's machine. 0 if it
+            loaded no AOF or if `kept` is true.
+        full_log: Whether that AOF contains every acknowledged write (`appendfsync always`).
+        stream: The replication ID from when the server was last a primary; "" if unknown.
+        due: The offset in `stream` that a replica without lag must have reached (`candidates.ReplicaOffsets`); 0 if
+            unknown.
+        holder: The Lease holder as the sender last read it.
+        asks: In a request, the seconds for which the receiver should promise not to take over (failsafe mode).
+        promises_s: In a response, the seconds promised; 0 is a refusal.
     """
 
     member: Member
@@ -137,76 +143,78 @@ class LeasePeerStatus:
 
     @property
     def seat(self) -> HolderIdentity:
-        """Whose word it is."""
+        """Return the sender's holder identity."""
         return HolderIdentity(self.member, self.token)
 
     @cached_property
     def facts(self) -> Mapping[str, str]:
-        """The fields of INFO, none while the server doesn't serve."""
+        """Return the `INFO` fields; empty while the server is not serving."""
         return self.info or {}
 
     @property
     def is_primary(self) -> bool:
-        """Whether its server calls itself a primary."""
+        """Return whether the server reports the primary role."""
         return self.facts.get("role") == "master"
 
     @property
     def is_settled_replica(self) -> bool:
-        """Whether its server is a replica, and no handover is under way that could make it a primary again."""
+        """Return whether the server is a replica with no `FAILOVER` in progress that could make it a primary again."""
         state = self.facts.get("master_failover_state", "no-failover")
         return self.facts.get("role") == "slave" and state == "no-failover"
 
     @property
     def hears_primary(self) -> bool:
-        """Whether its server is a replica that has had something from above in this very moment, or the one before."""
-        heard_s = self.facts.get("master_last_io_seconds_ago", "-1")
-        return self.facts.get("master_link_status") == "up" and heard_s in ("0", "1")
+        """Return whether the server is a replica whose last data from its primary is at most a second old."""
+        idle_s = self.facts.get("master_last_io_seconds_ago", "-1")
+        return self.facts.get("master_link_status") == "up" and idle_s in ("0", "1")
 
     @property
     def is_cut_off(self) -> bool:
-        """Whether its server is a replica that has had nothing from above for longer than a primary is ever silent."""
+        """Return whether the server is a replica whose link is down or idle beyond `PING_S`, outside a full sync."""
         facts = self.facts
-        heard = facts.get("master_link_status") == "up" and int(facts.get("master_last_io_seconds_ago", "0")) <= PING_S
-        return self.is_settled_replica and not heard and facts.get("master_sync_in_progress") == "0"
+        receiving = (
+            facts.get("master_link_status") == "up" and int(facts.get("master_last_io_seconds_ago", "0")) <= PING_S
+        )
+        return self.is_settled_replica and not receiving and facts.get("master_sync_in_progress") == "0"
 
     def encode(self) -> bytes:
-        """The word as JSON."""
-        told = {**asdict(self), "member": self.member.ordinal}
-        return json.dumps(told, sort_keys=True, separators=(",", ":")).encode()
+        """Serialize the status as JSON."""
+        payload = {**asdict(self), "member": self.member.ordinal}
+        return json.dumps(payload, sort_keys=True, separators=(",", ":")).encode()
 
 
 def decode(text: bytes) -> LeasePeerStatus:
-    """Read a word; keys that this version doesn't know are passed over. Raises ValueError for anything else."""
-    told: object = json.loads(text)
-    if not isinstance(told, dict):
-        raise ValueError("not a JSON object")  # noqa: TRY004  (nonsense from outside is a value)
-    known = cast("dict[str, Any]", told)
-    info = known.get("info")
+    """Parse a status from JSON, ignoring unknown keys. Raises ValueError for malformed input."""
+    payload: object = json.loads(text)
+    if not isinstance(payload, dict):
+        raise ValueError("not a JSON object")  # noqa: TRY004  (malformed input is a ValueError)
+    fields = cast("dict[str, Any]", payload)
+    info = fields.get("info")
     try:
         return LeasePeerStatus(
-            member=Member(0, int(known["member"])),
-            token=str(known["token"]),
-            phase=str(known.get("phase", "")),
-            held=known.get("held") is True,
-            kept=known.get("kept") is True,
+            member=Member(0, int(fields["member"])),
+            token=str(fields["token"]),
+            phase=str(fields.get("phase", "")),
+            held=fields.get("held") is True,
+            kept=fields.get("kept") is True,
             info=None if info is None else {str(name): str(value) for name, value in info.items()},
-            writable_s=float(known.get("writable_s", 0.0)),
-            in_touch=known.get("in_touch") is True,
-            disk_works=known.get("disk_works") is True,
-            logged_at=float(known.get("logged_at", 0.0)),
-            full_log=known.get("full_log") is True,
-            stream=str(known.get("stream", "")),
-            due=int(known.get("due", 0)),
-            holder=str(known.get("holder", "")),
-            asks=float(known.get("asks", 0.0)),
-            promises_s=float(known.get("promises_s", 0.0)),
+            writable_s=float(fields.get("writable_s", 0.0)),
+            in_touch=fields.get("in_touch") is True,
+            disk_works=fields.get("disk_works") is True,
+            logged_at=float(fields.get("logged_at", 0.0)),
+            full_log=fields.get("full_log") is True,
+            stream=str(fields.get("stream", "")),
+            due=int(fields.get("due", 0)),
+            holder=str(fields.get("holder", "")),
+            asks=float(fields.get("asks", 0.0)),
+            promises_s=float(fields.get("promises_s", 0.0)),
         )
     except (KeyError, TypeError, AttributeError) as error:
         raise ValueError(f"not the word of an arbiter: {error}") from error
 
 
 def facts_of(info: Mapping[str, str]) -> Mapping[str, str]:
-    """Of all that a server tells, what is told on."""
+    """Return the `INFO` fields that are sent to peers."""
     return {
         name: value
         for name, value in info.items()
@@ -215,49 +223,49 @@ def facts_of(info: Mapping[str, str]) -> Mapping[str, str]:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Who is to be the primary: the rules of the data plane, asked with what the members' agents tell (ADR 0013, 0015).
+# Candidate selection: the data plane's election, applied to the statuses that the agents report (ADR 0013, 0015).
 
 EndpointOf = Callable[[Member], Endpoint]
-"""Under which name and address servers know a member."""
+"""A function that returns the host name and address under which the servers know a member."""
 
 
 @dataclass(frozen=True)
 class Choice:
-    """`heir` is who is to be the primary, None while that can't be told; then `why` says what for, to people."""
+    """The result of an election: the next primary in `heir`, or None with a reason for the log in `why`."""
 
     heir: Member | None
     why: str = ""
 
 
 def choose(spec: ReplicationSpec, words: Mapping[Member, LeasePeerStatus], endpoint_of: EndpointOf) -> Choice:
-    """Who of these members is to be the primary.
+    """Choose the next primary among the members whose statuses are in `words`. Pure.
 
-    To be asked only by who knows that nobody else can take writes: whoever isn't among `words` is not waited for where
-    somebody has data of this life, which is all that can be had. `spec.last_primary` is the last holder.
+    The caller must know that no other server can accept writes: if any member has data of known age, the election does
+    not wait for members missing from `words`. `spec.last_primary` must be the last holder.
     """
     view = ReplicationView(
         spec.instance, {member: _outcome(words.get(member), endpoint_of(member)) for member in spec.everybody}
     )
-    outcomes = {member: _cut_loose(view, one) for member, one in view.outcomes.items()}
-    view = ReplicationView(spec.instance, outcomes, due={word.stream: word.due for word in words.values()})
-    found = decide_primary(ReplicationState(replace(spec, patience_s=0.0, decided_elsewhere=False), view))
-    if found.problem is not None:
-        return Choice(None, found.problem.reason)
-    if found.waits:
-        return Choice(None, "; ".join(f"{member}: {what}" for member, what in found.waits))
-    heir = found.primary or found.heir
-    return Choice(heir.member) if heir is not None else Choice(None, "nobody answers")
+    outcomes = {member: _drop_dead_link(view, outcome) for member, outcome in view.outcomes.items()}
+    view = ReplicationView(spec.instance, outcomes, due={status.stream: status.due for status in words.values()})
+    decision = decide_primary(ReplicationState(replace(spec, patience_s=0.0, decided_elsewhere=False), view))
+    if decision.problem is not None:
+        return Choice(None, decision.problem.reason)
+    if decision.waits:
+        return Choice(None, "; ".join(f"{member}: {what}" for member, what in decision.waits))
+    winner = decision.primary or decision.heir
+    return Choice(winner.member) if winner is not None else Choice(None, "nobody answers")
 
 
 def view_of(word: LeasePeerStatus, endpoint: Endpoint) -> ServerView | None:
-    """The server in the terms of the data plane; None where it doesn't serve, or tells something else."""
+    """Convert a status to a `ServerView`; return None if the server is not serving or its `INFO` cannot be parsed."""
     text = "\n".join(f"{name}:{value}" for name, value in word.facts.items())
     try:
         view = parse.server_view(endpoint, text.encode(), [b"", b""])
     except (parse.StillLoading, ValueError, LookupError):
         return None
     if word.kept and view.link is not None:
-        # It was the primary in this life, or followed one: its data isn't of unknown age, though INFO can't tell that.
+        # The agent knows that this process was a primary or in sync with one, although `INFO` does not show it.
         view = replace(view, link=replace(view.link, was_up=True))
     return view
 
@@ -269,15 +277,15 @@ def _outcome(word: LeasePeerStatus | None, endpoint: Endpoint) -> Outcome:
     return view_of(word, endpoint) or Unreachable(endpoint, why, f"its server is {word.phase}", for_s=1.0)
 
 
-def _cut_loose(view: ReplicationView, one: Outcome) -> Outcome:
-    """A link to somebody who doesn't answer is none: whoever that is, he takes no writes any more."""
+def _drop_dead_link(view: ReplicationView, one: Outcome) -> Outcome:
+    """Mark a replica's link as down if its primary did not answer, because that primary no longer accepts writes."""
     if not isinstance(one, ServerView) or one.link is None or view.member_at(one.upstream) in view.nodes:
         return one
     return replace(one, link=ReplicaLink(up=False, syncing=one.link.syncing, was_up=one.link.was_up), cut_off_s=0)
 
 
 def address_of(word: LeasePeerStatus) -> Address | None:
-    """Whom a replica's server is told to follow; None for a primary."""
+    """Return the address from which a replica is configured to replicate; None for any other server."""
     facts = word.facts
     if facts.get("role") != "slave":
         return None
@@ -285,56 +293,56 @@ def address_of(word: LeasePeerStatus) -> Address | None:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# All that an arbiter goes by when it decides, and all that it can do.
+# The input of `rules.decide`, and the actions that it can return.
 
 
 @dataclass(frozen=True)
 class Seen:
-    """The Lease as it was read last; this very version of it was seen first at `since`."""
+    """The Lease as last read, and the time at which this resourceVersion was first read (`since`)."""
 
     lease: PrimaryLease
     since: float
 
     @property
     def take_s(self) -> float:
-        """How long it has to be seen unchanged by who takes it: by its holder's duration, which may be another than the
-        own one while Pods are replaced.
+        """Return the seconds for which the Lease must stay unchanged before another member may take it.
+
+        This uses the duration that the holder wrote, which can differ from the local one during a rolling update.
         """
         return self.lease.duration_s + WAIT_S
 
 
 @dataclass(frozen=True)
 class LeaseState:
-    """All times are of `boot_time`, in seconds.
+    """Everything that one decision of the HA loop depends on. Times are `fencing.boot_time` values, in seconds.
 
-    `own` is this member's own word, from a look at its server that isn't old. `until` is the end of the time in which
-    that may take writes, None where it may not. `renewed_at` is when the last renewal that went well was sent, and
-    `tried_at` when the last request to the API server was. `busy` says that such a request is under way.
-
-    `handed_since` is when the Lease was first seen to name this seat while its former holder may still take writes.
-    `in_touch_since` is since when the API server has answered.
-
-    Until `doubtful_until` somebody may take writes by a Lease that the API server has forgotten.
-
-    `anew` is what is to be written in the place of a Lease that somebody has deleted; None where it wasn't.
-
-    `abreast_at` is when the own server was last seen to have all that is written: as the primary, or linked to it.
-    `above_heard_at` is when it last had anything from its primary, or was one itself.
-
-    `least_replicas` is how many replicas the own server has to be in touch with to take writes, as a primary, and
-    `acked_at` when each of them last told it how far it is.
-
-    `words` are those of the other members that were asked just now; None where nobody was asked yet. `in_sync` are the
-    replicas that the own server had in sync when it was last seen to be the primary.
-
-    `candidates` are all that may take over from this seat while it holds the Lease.
-
-    `stands_still`: it is declared that agents don't fail over (any more); this one is there until its Pod is replaced.
-
-    `leave` says that the own server is about to be stopped and the role is to be handed over; `rests`, that it is about
-    to stop without that, and takes no more writes. `not_again_before` keeps a handover that failed from being tried
-    again at once. `relieved_at` is when the own server last handed its role over while it refused writes because of its
-    disk.
+    Attributes:
+        spec: The desired state; None until it is known.
+        own: This member's status, from a recent poll of its server.
+        stands_still: Whether the spec disables automatic failover. This loop then runs only until its Pod is replaced.
+        seen: The Lease as last read; None before the first read.
+        anew: The Lease to create in place of a deleted one; None unless the Lease was deleted.
+        until: The fence's hard deadline; None if the server may not accept writes.
+        renewed_at: When the last successful renewal was sent.
+        tried_at: When the last write of the Lease was attempted.
+        sought_at: When failsafe promises were last requested.
+        handed_since: When the Lease was first read with this member as the target of the current switchover.
+        in_touch_since: Since when the API server has been reachable.
+        doubtful_until: Until when another server may accept writes under a Lease version that the API server lost in a
+            restore from backup.
+        abreast_at: When the local server last had current data, as the primary or as a replica linked to it.
+        above_heard_at: When the local server last received data from its primary, or was a primary itself.
+        least_replicas: The local server's `min-replicas-to-write`.
+        acked_at: When each replica last acknowledged its offset to the local server.
+        busy: Whether a write of the Lease is in flight.
+        words: The statuses that the peers just returned; None if they have not been queried.
+        in_sync: The replicas that were in sync when the local server was last observed as the primary.
+        candidates: The members that may take the Lease from this holder.
+        promised_until: Until when this member has promised not to take over.
+        leave: Whether the local server is about to stop and should switch over first.
+        rests: Whether the local server is about to stop without a switchover and must not accept writes.
+        not_again_before: The earliest time to retry a failed switchover.
+        relieved_at: When the local server last switched over while its disk was failing.
     """
 
     now: float
@@ -373,61 +381,61 @@ class LeaseState:
 
     @property
     def holds(self) -> bool:
-        """Whether the Lease names this seat, or this member where `up` appointed it."""
+        """Return whether the Lease names this Pod, or this member without a token, as `pulumi up` appoints it."""
         return self.lease is not None and self.lease.holder in (self.me, HolderIdentity(self.me.member))
 
     @property
     def others(self) -> frozenset[Member]:
-        """Who has to promise not to take over."""
+        """Return the members whose promises failsafe mode requires."""
         return self.candidates - {self.me.member}
 
     @property
     def members(self) -> frozenset[Member]:
-        """Whom to ask: the declared ones, and those that may take over."""
+        """Return the peers to query: the members in the spec and the candidates."""
         declared = frozenset(self.spec.everybody) if self.spec else frozenset[Member]()
         return (declared | self.others) - {self.me.member}
 
     @property
     def age_s(self) -> float:
-        """For how long the Lease has been seen unchanged."""
+        """Return the seconds for which the Lease has been observed unchanged."""
         return self.now - self.seen.since if self.seen is not None else 0.0
 
     @property
     def expired(self) -> bool:
-        """Whether the Lease has run out by the own clock, with some time to spare."""
+        """Return whether the Lease has expired by the local clock, including the margin `WAIT_S`."""
         return self.seen is not None and self.age_s >= self.seen.take_s
 
     @property
     def doubtful(self) -> bool:
-        """Whether the Lease tells of an earlier time, and whoever has held it since may take writes still."""
+        """Return whether the Lease was just restored from a backup, so that a later holder may still be writable."""
         return self.now < self.doubtful_until
 
     @property
     def missed_s(self) -> float:
-        """For how long the holder went on after the own server had lost touch with the data, at least."""
+        """Return a lower bound, in seconds, on how long the holder kept renewing after `abreast_at`."""
         return max(0.0, self.seen.since - self.abreast_at) if self.seen is not None else 0.0
 
     @property
     def unheard_s(self) -> float:
-        """For how long the holder went on after the own server had heard from it last, at least."""
+        """Return a lower bound, in seconds, on how long the holder kept renewing after `above_heard_at`."""
         return self.seen.since - self.above_heard_at if self.seen is not None else 0.0
 
     @property
     def left_s(self) -> float:
-        """For how long the own server may take writes, before it is stopped."""
+        """Return the seconds until the soft deadline; 0 if the fence is not armed."""
         return 0.0 if self.until is None else self.until - SOFT_S - self.now
 
     def is_due(self, every_s: float) -> bool:
-        """Whether a request to the API server may be sent, the last one being so long ago."""
+        """Return whether no write of the Lease is in flight and the last attempt was at least `every_s` seconds ago."""
         return not self.busy and self.now - self.tried_at >= every_s
 
     @cached_property
     def upstream(self) -> Member | None:
-        """Which member the own server is told to follow; None for a primary, and for nobody of ours."""
+        """Return the member that the local server replicates from; None for a primary or an unknown address."""
         return self.member_at(address_of(self.own))
 
     def member_at(self, at: Address | None) -> Member | None:
-        """The member that servers know under a name or an address."""
+        """Return the member with this host name or IP address and port, or None."""
         if at is None:
             return None
         for member in self.members | {self.me.member}:
@@ -439,21 +447,22 @@ class LeaseState:
 
 @dataclass(frozen=True)
 class Idle:
-    """There is nothing to do, or nothing that may be done; `why` for people, "" where all is as it should be."""
+    """No action, because none is needed or none is safe. `why` is for the log, and "" in the steady state."""
 
     why: str = ""
 
 
 @dataclass(frozen=True)
 class Ask:
-    """Ask all other members' agents, and decide again."""
+    """A request to query the status of all peers and then decide again."""
 
 
 @dataclass(frozen=True)
 class Hold:
-    """Write the Lease with this seat as its holder: to renew it, to take it, or to take it back.
+    """A write of the Lease with this Pod as the holder, to renew it, acquire it or take it back.
 
-    `after` is the former holder while that may still take writes: then the own server isn't promoted by its agent.
+    `after` is the former holder, for as long as it may still accept writes. While it is set, this agent does not
+    promote its server.
     """
 
     why: str = ""
@@ -462,10 +471,10 @@ class Hold:
 
 @dataclass(frozen=True)
 class Give:
-    """Write the Lease with another holder.
+    """A write of the Lease that transfers it to another holder.
 
-    With `yielding` the own server is the primary still, until it has handed over. Without it the own server takes no
-    writes, and won't before the Lease is held again.
+    With `yielding`, the local server remains the primary until the switchover completes. Without it, the local server
+    must be demoted or down before the write, and accepts no writes until this member holds the Lease again.
     """
 
     to: HolderIdentity
@@ -475,19 +484,19 @@ class Give:
 
 @dataclass(frozen=True)
 class SeekPromises:
-    """Ask all who may take over to promise that they don't, since the Lease can't be renewed."""
+    """A failsafe request: the Lease cannot be renewed, so all candidates must promise not to take over."""
 
 
 @dataclass(frozen=True)
 class Promote:
-    """Make the own server the primary."""
+    """The promotion of the local server with `REPLICAOF NO ONE`."""
 
     why: str
 
 
 @dataclass(frozen=True)
 class StopWrites:
-    """Have the own server take no more writes, and follow a member (None: nobody)."""
+    """The demotion of the local server to a replica of `to`, or of an unreachable address if `to` is None."""
 
     to: Member | None
     why: str
@@ -495,28 +504,32 @@ class StopWrites:
 
 @dataclass(frozen=True)
 class Report:
-    """Write into the Lease, which is another's, that this one isn't reached from here."""
+    """A write of another member's Lease that reports the holder as unreachable from this replica."""
 
     why: str
 
 
 @dataclass(frozen=True)
 class Follow:
-    """Have the own server, a replica, follow a member."""
+    """A `REPLICAOF` that points the local replica at the member `to`."""
 
     to: Member
 
 
 @dataclass(frozen=True)
 class Expect:
-    """The own server was made the primary by the holder's: let it take writes for a moment, until the Lease follows."""
+    """The arming of the fence until `until` without a write of the Lease.
+
+    Either the holder's server has just promoted the local server and the Lease is about to follow, or no other member
+    may take the Lease and `until` is `ALONE`.
+    """
 
     until: float
 
 
 @dataclass(frozen=True)
 class Switchover:
-    """Have the own server hand its role over to the one of the holder, which is ready for it."""
+    """A `FAILOVER TO` from the local primary to the new holder `to`, whose fence is armed."""
 
     to: Member
 
