@@ -13,21 +13,25 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.desired_state import DeclaredDataset
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Who decides which member is the primary, as all other parts of a dataset's agent see it.
+# The interface through which the rest of the agent learns which member is the primary.
 #
-# Three do: `up` and the leading agent (a `replica` without automatic failover), the Lease (with it), the Sentinels
-# (`failover`).
+# There are three modes: manual (the `replica` topology without automatic failover), Lease (`replica` with automatic
+# failover) and Sentinel (the `failover` topology).
 
 Told = Mapping[Member, ReplicationMemberStatus]
-"""The other members that have told of themselves, each by its newest tale, none older than a second."""
+"""The latest status of each peer that answered. No status is older than a second."""
 
 
 @dataclass(frozen=True)
 class StartAs:
-    """The server may start: as a replica of `follow` (None: of nobody), or as the primary where it is `writable`.
+    """Permission to start the server, and its initial role.
 
-    A replica of nobody takes no writes, keeps what it has, and gives no copy to anybody. `warning` says that newer data
-    may be lost by it.
+    Attributes:
+        why: The reason, for the log.
+        follow: The member to replicate from. If it is None and `writable` is false, the server starts as a replica
+            without a primary: it rejects writes, keeps its data, and serves no full sync.
+        writable: Whether the server starts as the primary. Combining this with `follow` raises ValueError.
+        warning: Whether starting may lose newer data.
     """
 
     why: str
@@ -40,78 +44,85 @@ class StartAs:
             raise ValueError("a primary follows nobody")
 
     def __str__(self) -> str:
-        """One line for a log."""
+        """Return a log message."""
         role = "the primary" if self.writable else f"a replica of {self.follow or 'nobody yet'}"
         return f"the server may start as {role}: {self.why}"
 
 
 @dataclass(frozen=True)
 class Wait:
-    """The server must not start yet. The wait ends at `until_s` whatever happens, counted as `waited_s` is."""
+    """A decision not to start the server yet. The wait ends at the latest when `waited_s` reaches `until_s`."""
 
     why: str
     until_s: float
 
     def __str__(self) -> str:
-        """One line for a log."""
+        """Return a log message."""
         return f"the server waits, for {self.until_s:g} s at most: {self.why}"
 
 
 class FailoverMode(Protocol):
-    """One who decides, or knows who was decided for. All methods may be called from any thread and return soon."""
+    """A way of determining the primary of a replication group. All methods may be called from any thread."""
 
     @property
     def primary(self) -> Member | None:
-        """Who is the primary by the newest decision that is known here; None where that isn't known for sure.
+        """Return the primary according to the latest known decision, or None if that is uncertain.
 
-        When this is the own member, and the own server is a primary, its agent has clients come to it at once.
+        If this is the local member and its server is a primary, the agent routes clients to it immediately.
         """
         ...
 
     def confirms(self, since: float) -> bool:
-        """Whether the own member, whose server is a primary, is that by right, by what was decided after `since` (of
-        the monotonic clock). May ask, for two seconds at most.
+        """Return whether a decision made after `since` confirms the local primary.
+
+        `since` is a `time.monotonic` value. May block on requests for up to two seconds.
         """
         ...
 
     def start_as(self, me: ReplicationMemberStatus, told: Told, waited_s: float) -> StartAs | Wait:
-        """How the own server, which is down, may start. `waited_s` counts from when the start was asked for.
+        """Decide whether the stopped local server may start, and in which role.
 
-        Never writable, but where nobody else can be, and nobody has newer data.
+        `waited_s` is the number of seconds since the start was requested. The server starts writable only if no other
+        server can be writable and no member has newer data.
         """
         ...
 
     def hand_over(self, deadline: float) -> str:
-        """The own server is about to be stopped: where it is the primary, have another take the role over, and wait
-        for that until `deadline` (monotonic clock). What became of it, for people. Never raises.
+        """Switch over if the local server, which is about to stop, is the primary.
+
+        Waits at most until `deadline`, a `time.monotonic` value, and returns the result as a log message. Never raises.
         """
         ...
 
     def rest(self) -> None:
-        """The own server is about to stop, and keeps its role. Whatever ends a primary that may take writes no more is
-        to leave it the time to save its data, in which it answers nobody. Never raises.
+        """Prepare the local server to stop without a switchover. Never raises.
+
+        The server does not respond while it saves its data, and fencing must not kill it during that time.
         """
         ...
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Do what is to be done while the server runs, until `stopping` is set. Its thread."""
+        """Run the mode's background loop on the calling thread until `stopping` is set, calling `beat` regularly."""
         ...
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# A dataset whose members don't fail over by themselves: who is the primary is for `up`, and for the leading agent.
+# Manual mode: `pulumi up` or the leading agent chooses the primary.
 #
-# So no server starts writable but the only one there is: whoever heals promotes one, when all have been asked.
+# A server starts writable only if it is the only member. Otherwise the reconciler promotes one after querying them all.
 
 HEARD_S = 1.0
-"""How long the others' word is waited for: whom to follow is told later as well."""
+"""Seconds to wait for the peers' statuses. The wait is short because the primary can also be set after the start."""
 
 
-def start_as(  # noqa: PLR0911  (one case after the other)
+def start_as(  # noqa: PLR0911  (one return per case)
     declared: DeclaredDataset | None, me: ReplicationMemberStatus, told: Told, waited_s: float, *, followed: bool
 ) -> StartAs | Wait:
-    """How a server may start. Pure. `followed`: this Pod's server was a replica when it was last seen."""
-    primaries = sorted(member for member, tale in told.items() if tale.is_primary)
+    """Decide how a server starts in manual mode. Pure.
+
+    `followed` is whether this Pod's server was a replica when it was last observed.
+    """
+    primaries = sorted(member for member, status in told.items() if status.is_primary)
     if primaries:
         names = " and ".join(map(str, primaries))
         if len(primaries) > 1:
@@ -120,25 +131,27 @@ def start_as(  # noqa: PLR0911  (one case after the other)
     if declared is None or not declared.formed:
         return StartAs("who is the first primary is to be decided")
     if declared.members == (me.member,) and not followed:
-        return _alone(declared, me)
-    above = {tale.upstream for tale in told.values() if tale.linked and tale.upstream is not None} - {me.member}
-    if len(above) == 1:
-        return StartAs("others follow it", above.pop())
+        return _start_single_member(declared, me)
+    upstreams = {status.upstream for status in told.values() if status.linked and status.upstream is not None} - {
+        me.member
+    }
+    if len(upstreams) == 1:
+        return StartAs("others follow it", upstreams.pop())
     silent = [str(member) for member in declared.members if member != me.member and member not in told]
     if silent and waited_s < HEARD_S:
         return Wait(f"not heard yet: {', '.join(silent)}", HEARD_S)
     return StartAs("nobody tells of a primary")
 
 
-def _alone(declared: DeclaredDataset, me: ReplicationMemberStatus) -> StartAs:
-    """The only member there is: it needs nobody's word, but where its disk has lost what it had."""
+def _start_single_member(declared: DeclaredDataset, me: ReplicationMemberStatus) -> StartAs:
+    """Start the only member as the primary, unless its persistent volume has lost its data."""
     if declared.persistent and me.data.kind is Kind.NOTHING:
         return StartAs("its disk is empty, and it has had data")
     return StartAs("it is the only member", writable=True)
 
 
 class ManualMode:
-    """See the module; a `Decider`."""
+    """The `FailoverMode` without automatic failover."""
 
     def __init__(
         self,
@@ -146,9 +159,12 @@ class ManualMode:
         followed: Callable[[], bool],
         hand_over: Callable[[float], str],
     ) -> None:
-        """`declared` is what is known to be declared, `followed` whether this Pod's server was last a replica.
+        """Store the callbacks.
 
-        `hand_over` has the own server hand its role to the best replica.
+        Args:
+            declared: Returns the desired state, or None while it is unknown.
+            followed: Returns whether this Pod's server was a replica when it was last observed.
+            hand_over: Switches over to the best replica; see `FailoverMode.hand_over`.
         """
         self._declared = declared
         self._followed = followed
@@ -156,26 +172,26 @@ class ManualMode:
 
     @property
     def primary(self) -> Member | None:
-        """Nobody keeps it between two runs."""
+        """Return None: this mode keeps no record of the primary."""
         return None
 
     def confirms(self, since: float) -> bool:
-        """Nor does anybody confirm it."""
+        """Return False: this mode has no record with which to confirm a primary."""
         del since
         return False
 
     def start_as(self, me: ReplicationMemberStatus, told: Told, waited_s: float) -> StartAs | Wait:
-        """See `start_as`."""
+        """Apply the module's `start_as` to the current desired state."""
         return start_as(self._declared(), me, told, waited_s, followed=self._followed())
 
     def hand_over(self, deadline: float) -> str:
-        """See `Decider.hand_over`."""
+        """Switch over to the best replica; see `FailoverMode.hand_over`."""
         return self._hand_over(deadline)
 
     def rest(self) -> None:
-        """See `Decider.rest`. Nothing ends a primary here."""
+        """Do nothing, because this mode has no fencing."""
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Nothing is to be done here."""
+        """Call `beat` every second until `stopping` is set."""
         while not stopping.wait(1.0):
             beat()

@@ -1,4 +1,8 @@
-"""Forced failover when a primary's server is down, and detection of replication from the wrong primary."""
+"""Forced failover when a primary's server is down, and protection against replication from the wrong primary.
+
+`stand_in` decides whether a replica takes over (pure), and `Promotion` runs it on a thread. `Upstream` blocks
+replication while another node may have the primary's address.
+"""
 
 from __future__ import annotations
 
@@ -25,19 +29,20 @@ from valkeyctl.dataplane.slots import union
 from valkeyctl.dataplane.view import Role
 
 # ----------------------------------------------------------------------------------------------------------------------
-# When a replica takes over from a primary whose server is down and kept down by its own agent.
+# Forced failover from a primary whose agent keeps its server down.
 #
-# The servers would elect a replica themselves, once a node timeout has passed, if most primaries vote and if its data
-# is young enough. Here the primary's agent promises that its server doesn't run and won't start before it says so
-# (`Tale.held`), so nothing has to be waited for: first an election at once (CLUSTER FAILOVER FORCE: a majority of the
-# primaries agrees on the epoch), and where no majority votes, CLUSTER FAILOVER TAKEOVER. That promise is what makes a
-# takeover safe: there is no second primary. Without it nothing is done here, whatever else is known.
+# Native failover waits for the node timeout, and needs a majority of the primaries and a replica with recent data. Here
+# the primary's agent guarantees that its server is down and will stay down (`MemberStatus.held`), so there is no need
+# to wait. The replica first runs `CLUSTER FAILOVER FORCE`, in which a majority of the primaries agrees on the epoch,
+# and falls back to `CLUSTER FAILOVER TAKEOVER` without a majority. The guarantee rules out a second primary, which is
+# what makes a takeover safe. No replica acts without it, unless the primary's Pod reports that it is now a different
+# node.
 #
-# Every replica judges the same tales in the same way, so that they agree on who it is without a word.
+# Every replica applies the same rules to the same statuses, so all choose the same candidate without coordination.
 
 
 class How(StrEnum):
-    """The option of CLUSTER FAILOVER."""
+    """The option of `CLUSTER FAILOVER`."""
 
     FORCE = "FORCE"
     TAKEOVER = "TAKEOVER"
@@ -45,48 +50,52 @@ class How(StrEnum):
 
 @dataclass(frozen=True)
 class Promote:
-    """The replica is to be promoted now. `warning`: newer data may be lost by it, which is to be told loudly."""
+    """A decision to promote the replica now. `warning` is set if newer data may be lost."""
 
     how: How
     why: str
     warning: bool = False
 
     def __str__(self) -> str:
-        """One line for a log."""
+        """Return a log message."""
         return f"it stands in for its primary ({self.how}): {self.why}"
 
 
 @dataclass(frozen=True)
 class Stay:
-    """The replica remains one for now."""
+    """A decision to remain a replica for now."""
 
     why: str
 
     def __str__(self) -> str:
-        """One line for a log."""
+        """Return a log message."""
         return f"it doesn't stand in for its primary: {self.why}"
 
 
 def stand_in(
     me: MemberStatus, told: Told, down_s: float, *, forced_s: float | None = None, rules: Rules = RULES
 ) -> Promote | Stay:
-    """Whether the server of `me`, a replica, is to be promoted now, and how.
+    """Decide whether to promote the replica `me` now, and how. Pure; acting twice on one result is harmless.
 
-    `down_s` counts from when its primary was first told to be down, `forced_s` from when CLUSTER FAILOVER FORCE was
-    last sent for it (None: not since then). `me` and the primary's tale must be from after that, and the primary's not
-    older than a second: a takeover rests on it. Acting twice on the same answer does no harm.
+    Args:
+        me: The local status. It must be from after the primary was first reported down.
+        told: The peers' statuses. The primary's must also be from after that, and at most a second old, because the
+            safety of a takeover depends on it.
+        down_s: Seconds since the primary was first reported down.
+        forced_s: Seconds since `CLUSTER FAILOVER FORCE` was last sent during this outage; None if it was not.
+        rules: The timeouts.
     """
-    office = next((owner for owner in me.owners if owner.node_id == me.primary_id), None)
-    refusal = _unfit(me, office)
-    if refusal or office is None:
+    primary_entry = next((owner for owner in me.owners if owner.node_id == me.primary_id), None)
+    refusal = _why_ineligible(me, primary_entry)
+    if refusal or primary_entry is None:
         return Stay(refusal)
-    case = _Case(me, office, told, rules)
-    refusal = case.primary_refuses() or case.others_first(down_s)
-    return Stay(refusal) if refusal else case.promotion(forced_s)
+    takeover = _Case(me, primary_entry, told, rules)
+    refusal = takeover.primary_refuses() or takeover.others_first(down_s)
+    return Stay(refusal) if refusal else takeover.promotion(forced_s)
 
 
-def _unfit(me: MemberStatus, office: Owner | None) -> str:
-    """Why it could never stand in as it is, whatever others tell; "" when it could."""
+def _why_ineligible(me: MemberStatus, office: Owner | None) -> str:
+    """Return why this replica cannot take over regardless of its peers, or "" if it can."""
     if me.server is not Server.UP or me.role is not Role.REPLICA:
         return "it is no replica that serves"
     if office is None or not (office.slots or me.importing):
@@ -98,39 +107,39 @@ def _unfit(me: MemberStatus, office: Owner | None) -> str:
     return ""
 
 
-def _shows(tale: MemberStatus) -> bool:
-    """Whether a replica's data can be had, or compared: not that in the memory of a server that doesn't answer."""
+def _has_comparable_data(tale: MemberStatus) -> bool:
+    """Return whether a replica's data can be compared. Data in the memory of an unresponsive server cannot."""
     return tale.data.kind is not Kind.UNKNOWN and (tale.server is Server.UP or tale.data.kind is not Kind.LIVE)
 
 
 class _Case:
-    """One replica, the office of its primary (its node and slots as this replica knows them), and what others tell."""
+    """The inputs of one takeover decision: a replica, its primary's node table entry, and the peers' statuses."""
 
     def __init__(self, me: MemberStatus, office: Owner, told: Told, rules: Rules) -> None:
         self.me, self.office, self.told, self.rules = me, office, told, rules
-        others = [tale for tale in told.values() if follows(tale, office.node_id) and tale.member != me.member]
-        rivals = [tale for tale in others if _shows(tale)]
-        self.mute = {tale.member for tale in others} - {tale.member for tale in rivals}
+        others = [status for status in told.values() if follows(status, office.node_id) and status.member != me.member]
+        rivals = [status for status in others if _has_comparable_data(status)]
+        self.mute = {status.member for status in others} - {status.member for status in rivals}
         self.scale = CandidateRanking([me, *rivals])
         self.rivals = sorted(rivals, key=self._rank)
-        by_id = next((tale for tale in told.values() if tale.node_id == office.node_id), None)
-        # Where its member is another node by now, that one's tale tells that the former is gone.
+        by_id = next((status for status in told.values() if status.node_id == office.node_id), None)
+        # If the primary's Pod now has another node ID, that Pod's status proves that the old node is gone.
         self.primary = by_id or (told.get(office.member) if office.member is not None else None)
 
     def primary_refuses(self) -> str:
-        """Why its primary needs nobody in its place; "" when it does."""
-        office, primary = self.office, self.primary
-        heirs = newer_owners(office.node_id, office.slots, office.config_epoch, self.told)
-        if office.slots and office.slots.issubset(union(heir.slots for heir in heirs)):
+        """Return why the primary must not be replaced, or "" if it should be."""
+        entry, primary = self.office, self.primary
+        new_owners = newer_owners(entry.node_id, entry.slots, entry.config_epoch, self.told)
+        if entry.slots and entry.slots.issubset(union(owner.slots for owner in new_owners)):
             return "its primary's slots have another owner by now"
         if primary is None:
             return "its primary's agent hasn't told how it is"
-        if primary.node_id != office.node_id:
-            # Its Pod lost its disk. The node that it was can't come back, and what is there now is no data of its.
+        if primary.node_id != entry.node_id:
+            # The Pod lost its volume. The old node cannot return, and the new node has none of its data.
             return ""
-        return self._holds_its_own(primary)
+        return self._why_primary_stays(primary)
 
-    def _holds_its_own(self, primary: MemberStatus) -> str:
+    def _why_primary_stays(self, primary: MemberStatus) -> str:
         if primary.role is not Role.PRIMARY or not primary.entrusted:
             return "its primary has given up its slots"
         if primary.running:
@@ -142,8 +151,8 @@ class _Case:
         return ""
 
     def others_first(self, down_s: float) -> str:
-        """Which other replica is to stand in, or has to be heard before; "" when it is this one's turn."""
-        for rival in self._better():
+        """Return which other replica to wait for, or "" if this replica should proceed."""
+        for rival in self._better_candidates():
             if down_s < self.rules.patience_s(rival):
                 return f"{rival.member} comes before it, and its server is {rival.server}"
         silent = ", ".join(map(str, self._silent()))
@@ -153,88 +162,98 @@ class _Case:
         return ""
 
     def promotion(self, forced_s: float | None) -> Promote | Stay:
-        """How to go about it: an election first, unless it can't be won."""
+        """Choose the failover option: `FORCE` first, and `TAKEOVER` if the election cannot be won or has failed."""
         why = f"nobody is known to have newer data than its own ({self.me.data.kind} at offset {self.me.data.offset})"
-        missed = [*map(str, self._silent()), *(str(rival.member) for rival in self._better())]
+        missed = [*map(str, self._silent()), *(str(rival.member) for rival in self._better_candidates())]
         if missed:
             why += f"; not waited for any longer: {', '.join(missed)}"
-        doubt = self._doubt()
-        if not doubt and not self._enough_voters():
+        stale_reason = self._why_slots_stale()
+        if not stale_reason and not self._enough_voters():
             return Promote(How.TAKEOVER, f"{why}; most primaries are down", bool(missed))
         if forced_s is None:
             return Promote(How.FORCE, why, bool(missed))
         if forced_s < self.rules.force_s:
             return Stay("it awaits the votes")
-        if not doubt:
+        if not stale_reason:
             return Promote(How.TAKEOVER, f"{why}; it wasn't elected in {forced_s:.1f} s", bool(missed))
         if forced_s < self.rules.again_s:
-            return Stay(f"it wasn't elected, and mustn't take over: {doubt}")
+            return Stay(f"it wasn't elected, and mustn't take over: {stale_reason}")
         return Promote(How.FORCE, f"{why}; the last election failed", bool(missed))
 
-    def _better(self) -> list[MemberStatus]:
-        """The other replicas that should rather stand in, the best first."""
-        return [rival for rival in self.rivals if self._rank(rival) < self._rank(self.me) and self._could(rival)]
+    def _better_candidates(self) -> list[MemberStatus]:
+        """Return the other replicas that are better candidates, best first."""
+        return [
+            rival for rival in self.rivals if self._rank(rival) < self._rank(self.me) and self._has_useful_data(rival)
+        ]
 
-    def _could(self, rival: MemberStatus) -> bool:
-        """Whether another replica has data that is worth standing in with."""
+    def _has_useful_data(self, rival: MemberStatus) -> bool:
+        """Return whether another replica has data that justifies a takeover."""
         primary = self.primary
         if primary is None or primary.node_id != self.office.node_id:
             return self.scale.replica(rival) > NONE
         return self.scale.is_ahead(rival, primary)
 
     def _rank(self, tale: MemberStatus) -> tuple[float, ...]:
-        """Sorts by who should stand in: the newest data first, equals by their ordinals."""
+        """Return the sort key of a candidate: newest data first, then by shard and ordinal."""
         first, second = self.scale.replica(tale)
         return (-first, -second, tale.member.shard, tale.member.ordinal)
 
     def _silent(self) -> list[Member]:
-        """The other replicas of its primary that haven't told, or whose servers don't answer."""
-        tellers = [self.me, *([self.primary] if self.primary else [])]
-        followers = {one.member for tale in tellers for one in tale.followers if one.primary_id == self.office.node_id}
-        heard = {self.me.member, *self.told}
-        return sorted({member for member in followers if member is not None and member not in heard} | self.mute)
+        """Return the primary's other replicas whose agents or servers do not answer."""
+        reporters = [self.me, *([self.primary] if self.primary else [])]
+        followers = {
+            node.member for status in reporters for node in status.followers if node.primary_id == self.office.node_id
+        }
+        answered = {self.me.member, *self.told}
+        return sorted({member for member in followers if member is not None and member not in answered} | self.mute)
 
-    def _doubt(self) -> str:
-        """Why its picture of the slots may be old, so that without votes it might take too much; "" if it isn't."""
-        office, primary = self.office, self.primary
-        if any(newer_owners(office.node_id, office.slots, office.config_epoch, self.told)):
+    def _why_slots_stale(self) -> str:
+        """Return why this replica's slot map may be stale, or "". With a stale map, `TAKEOVER` could claim too much."""
+        entry, primary = self.office, self.primary
+        if any(newer_owners(entry.node_id, entry.slots, entry.config_epoch, self.told)):
             return "another node owns some of its primary's slots by now"
-        if primary is None or primary.node_id != office.node_id:
+        if primary is None or primary.node_id != entry.node_id:
             return ""
-        if primary.slots != office.slots or primary.config_epoch > max(office.config_epoch, self.me.current_epoch):
+        if primary.slots != entry.slots or primary.config_epoch > max(entry.config_epoch, self.me.current_epoch):
             return "its primary knew of other slots than it does"
         return ""
 
     def _enough_voters(self) -> bool:
-        """Whether a majority of the primaries may be there to vote: all but those that are told to be down."""
-        by_id = {tale.node_id: tale for tale in self.told.values()}
+        """Return whether a majority of the primaries may be able to vote, counting all that are not reported down."""
+        by_id = {status.node_id: status for status in self.told.values()}
         voters = [owner for owner in self.me.owners if owner.slots]
         down = 0
         for voter in voters:
-            tale = by_id.get(voter.node_id)
-            replaced = tale is None and voter.member in self.told
-            down += replaced or (tale is not None and not tale.running) or voter.node_id == self.office.node_id
+            status = by_id.get(voter.node_id)
+            replaced = status is None and voter.member in self.told
+            down += replaced or (status is not None and not status.running) or voter.node_id == self.office.node_id
         return len(voters) - down > len(voters) // 2
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The thread that has this member's server stand in for its primary, when `stand_in` says so.
+# The thread that promotes the local server when `stand_in` decides so.
 
 ASK_S = 0.3
-"""How long the others' agents may take to answer."""
+"""Timeout of a request to the other agents, in seconds."""
 ACT_S = 0.8
-"""An answer that is older is not acted on: its teller may not stand by it any more (`promise.PROMISE_S`)."""
+"""Maximum age, in seconds, of a status that is acted on.
+
+It is shorter than `startup_gate.PROMISE_S`, the time for which the primary's agent keeps its server down after
+answering.
+"""
 AGAIN_S = 0.1
-"""Between two questions while the link to the primary is down."""
+"""Seconds between peer queries while the link to the primary is down."""
 SILENT_S = 5.0
-"""How long a copy counts as in sync after its link broke, while the primary's agent doesn't say that its server ended
-too: it may have gone on, cut off from here."""
+"""Seconds for which a replica still counts as in sync after its link broke, if the primary's agent does not answer.
+
+The primary may still be accepting writes on the other side of a network partition.
+"""
 AT_REST_S = 1.0
-"""Between two looks while it is up, or while the primary is told to go on."""
+"""Seconds between checks while the link is up or the primary is reported to be running."""
 
 
 class Promotion:
-    """Watches a replica's link; asks its primary's agent when it breaks; acts on what the tales say."""
+    """The loop that queries the peers when the replication link breaks, and runs the forced failover."""
 
     def __init__(
         self,
@@ -246,10 +265,10 @@ class Promotion:
         connect: Callable[[], Link],
         rules: Callable[[], Rules],
     ) -> None:
-        """`connect` gives a new connection to the own server, or raises OSError."""
+        """Store the dependencies. `connect` returns a new connection to the local server or raises OSError."""
         self._rules = rules
         self._watch = watch
-        self._telling = telling
+        self._reporter = telling
         self._peers = peers
         self._connect = connect
         self._log = log
@@ -258,81 +277,81 @@ class Promotion:
         self._silent_at: float | None = None
         self._forced_at: float | None = None
         self._linked = False
-        self._lately = RecentStatusCache[MemberStatus](loads)
-        self._said = ""
+        self._recent = RecentStatusCache[MemberStatus](loads)
+        self._last_message = ""
 
     def hint(self, teller: MemberStatus) -> None:
-        """A member told that its server is down: should this one be its replica, it needn't wait to notice."""
+        """Trigger a check if a peer reports that its server is held down, because it may be this replica's primary."""
         if teller.held:
             self._hint.set()
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Watch until `stopping` is set."""
+        """Monitor the replication link until `stopping` is set."""
         pause_s = AT_REST_S
         while not stopping.is_set():
             beat()
             hinted = self._hint.wait(pause_s)
             self._hint.clear()
             state = self._watch.look_again(ASK_S) if hinted else self._watch.state
-            if state.serving and state.is_replica and not state.link_up and self._consider():
+            if state.serving and state.is_replica and not state.link_up and self._evaluate():
                 pause_s = AGAIN_S
             else:
                 pause_s = AT_REST_S
                 self._down_at = self._silent_at = self._forced_at = None
-                self._said = ""
+                self._last_message = ""
 
     def note(self, state: ServerState) -> None:
-        """Called with every look: a link that has just broken is a reason to ask at once."""
+        """Trigger a check if the replication link has just broken. Call this after every poll."""
         broken = state.serving and state.is_replica and not state.link_up
         if broken and self._linked:
             self._hint.set()
         self._linked = state.link_up
 
-    def _consider(self) -> bool:
-        """Judge by what the others tell now, and act on it; False when the primary goes on."""
+    def _evaluate(self) -> bool:
+        """Query the peers, decide and act. Return False if the primary is still running."""
         asked_at = time.monotonic()
-        me = self._telling.or_nothing()
-        members = {one.member for one in (*me.owners, *me.followers)}
-        told = self._peers.ask([member for member in members if member], ASK_S)
-        primary = next((tale for tale in told.values() if tale.node_id == me.primary_id), None)
+        me = self._reporter.or_nothing()
+        members = {node.member for node in (*me.owners, *me.followers)}
+        statuses = self._peers.ask([member for member in members if member], ASK_S)
+        primary = next((status for status in statuses.values() if status.node_id == me.primary_id), None)
         if primary is not None and primary.running:
-            # It goes on without us. What it tells is newer than our question, and so is the state of our link.
+            # The primary is running. If a poll made after its answer still shows the link down, writes are missed.
             if not self._watch.look_again(ASK_S).link_up:
-                self._telling.missed_some()
+                self._reporter.missed_some()
             return False
-        self._note_word(me, told, asked_at)
+        self._record_primary_answer(me, statuses, asked_at)
         down_s = asked_at - (self._down_at or asked_at)
         forced_s = None if self._forced_at is None else asked_at - self._forced_at
         self._watch.look_again(ASK_S)
-        me, rules, with_silent = self._telling.or_nothing(), self._rules(), self._lately.added_to(told)
-        verdict = stand_in(me, told, down_s, forced_s=forced_s, rules=rules)
-        if isinstance(verdict, Promote) and len(with_silent) > len(told):
-            awaited = stand_in(me, with_silent, down_s, forced_s=forced_s, rules=rules)
-            verdict = awaited if isinstance(awaited, Stay) else verdict
-        if not isinstance(verdict, Promote):
-            self._say(str(verdict))
+        me, rules, with_silent = self._reporter.or_nothing(), self._rules(), self._recent.added_to(statuses)
+        decision = stand_in(me, statuses, down_s, forced_s=forced_s, rules=rules)
+        if isinstance(decision, Promote) and len(with_silent) > len(statuses):
+            cautious = stand_in(me, with_silent, down_s, forced_s=forced_s, rules=rules)
+            decision = cautious if isinstance(cautious, Stay) else decision
+        if not isinstance(decision, Promote):
+            self._log_once(str(decision))
         else:
-            self._act(verdict, asked_at)
+            self._act(decision, asked_at)
         return True
 
-    def _note_word(self, me: MemberStatus, told: Mapping[Member, MemberStatus], asked_at: float) -> None:
-        """Remember since when the primary is told to be down; while it never was, a copy in sync ages."""
+    def _record_primary_answer(self, me: MemberStatus, told: Mapping[Member, MemberStatus], asked_at: float) -> None:
+        """Record when the primary's agent first answers. After `SILENT_S` of silence, mark this replica out of sync."""
         if self._down_at is not None:
             return
-        place = next((owner.member for owner in me.owners if owner.node_id == me.primary_id), None)
-        if place in told or any(tale.node_id == me.primary_id for tale in told.values()):
+        primary_member = next((owner.member for owner in me.owners if owner.node_id == me.primary_id), None)
+        if primary_member in told or any(status.node_id == me.primary_id for status in told.values()):
             self._down_at = asked_at
             return
         self._silent_at = self._silent_at or asked_at
         if asked_at - self._silent_at > SILENT_S:
-            self._telling.missed_some()
+            self._reporter.missed_some()
 
     def _act(self, verdict: Promote, asked_at: float) -> None:
-        """Tell the own server, unless that took so long that the verdict rests on what is over; it is judged anew."""
+        """Send `CLUSTER FAILOVER`, unless the statuses are older than `ACT_S`; the next pass then decides again."""
         try:
             with self._connect() as link:
                 if must_not_take_over(link):
-                    self._say("it doesn't stand in for its primary: its server is told not to, as for a pause")
+                    self._log_once("it doesn't stand in for its primary: its server is told not to, as for a pause")
                     return
                 if time.monotonic() - asked_at >= ACT_S:
                     return
@@ -347,24 +366,24 @@ class Promotion:
             self._log.error("stand-in", f"the own server refuses: {reply.text}")
         self._watch.poke()
 
-    def _say(self, text: str) -> None:
-        if text != self._said:
-            self._said = text
+    def _log_once(self, text: str) -> None:
+        if text != self._last_message:
+            self._last_message = text
             self._log.info("stand-in", text)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# A replica copies its primary, and no other server that has that one's address by now.
+# Protection against replication from another node that now has the primary's address.
 #
-# A server knows its primary by an address, and copies whoever answers there: nobody compares node ids. When all Pods
-# start again, as after a pause or a loss of power, that may be another shard's server, or the primary's with an empty
-# volume. What the replica had is gone then, and it counts as fresh enough to be elected, so that a primary which comes
-# later, with all the data, would follow it and lose that too. Measured: all keys of a shard lost, without a volume
-# being lost.
+# A replica connects to its primary by address and does not verify the node ID. When all Pods restart, as after a pause
+# or a power loss, that address may belong to another shard's server, or to the primary's Pod with an empty volume. A
+# full sync then erases the replica's data and makes it recent enough to be elected. The real primary, if it starts
+# later with all the data, follows that replica and is erased too. This was measured to lose all keys of a shard without
+# the loss of any volume.
 #
-# So where the node at that address isn't seen to be the primary, before the start or after the primary was lost, the
-# server has a password that nobody takes. It gets the right one as soon as it would copy the right one, and goes on
-# from where it was: what it has to go by for that, and for an election, stays as it is.
+# So before a start, and after the primary is lost, the replica gets an invalid `primaryauth` unless `CLUSTER MYID` at
+# that address matches its primary. It gets the real password as soon as the ID matches. Its replication state is
+# untouched, so it can still resume with a partial sync or be elected.
 
 LOOK_S = 0.2
 REST_S = 1.0
@@ -372,9 +391,7 @@ APART = "the server copies nobody until its primary is seen where it looks for i
 
 
 class Upstream:
-    """Decides with what the own server signs in to its primary. `connect` gives a signed-in connection to the server at
-    an address, or raises OSError; `own_server` one to the own.
-    """
+    """The loop that sets `primaryauth` to allow replication only from the expected node."""
 
     def __init__(
         self,
@@ -384,7 +401,12 @@ class Upstream:
         own_server: Callable[[], Link],
         log: Log,
     ) -> None:
-        self._kept = kept
+        """Store the dependencies.
+
+        `connect` returns an authenticated connection to the server at an address and port, and `own_server` one to the
+        local server. Both may raise OSError.
+        """
+        self._config = kept
         self._watch = watch
         self._connect = connect
         self._own_server = own_server
@@ -392,43 +414,43 @@ class Upstream:
         self._log = log
 
     def judge(self, table: str) -> None:
-        """Before each start, with the node table that the server starts with; "" for a new node. Raises OSError."""
+        """Block or allow replication before a start, given the node table ("" for a new node). Raises OSError."""
         apart = not self._finds_primary(table)
         if apart:
             self._log.info("upstream", APART)
-        self._kept.keep_apart(apart=apart)
+        self._config.keep_apart(apart=apart)
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Look at the server until `stopping` is set."""
-        while not stopping.wait(LOOK_S if self._kept.is_apart else REST_S):
+        """Call `look` periodically until `stopping` is set."""
+        while not stopping.wait(LOOK_S if self._config.is_apart else REST_S):
             beat()
             self.look()
 
     def look(self) -> None:
-        """Once a replica's primary is lost, have it copy nobody until that one is seen again."""
-        state, apart = self._watch.state, self._kept.is_apart
+        """Block replication once the primary is lost, and allow it again when the expected node answers."""
+        state, blocked = self._watch.state, self._config.is_apart
         if state.serving and state.is_replica:
             with suppress(OSError, MalformedReply):
                 self._own_link()
-        if not state.serving or not (apart or state.misses_primary):
+        if not state.serving or not (blocked or state.misses_primary):
             return
-        right = self._may_copy(state)
-        # To ask may take seconds; a server that ended meanwhile is judged anew before it starts.
-        if right == apart and self._watch.state.serving:
-            self._keep_apart(apart=not right)
+        may_copy = self._upstream_is_expected(state)
+        # The check can take seconds. If the server exited meanwhile, `judge` decides before its next start.
+        if may_copy == blocked and self._watch.state.serving:
+            self._set_blocked(apart=not may_copy)
 
     def _finds_primary(self, table: str) -> bool:
-        """Whether a server with this table copies its primary, or nobody."""
+        """Return whether a server with this node table would replicate from the expected node, or not at all."""
         try:
             me, others = node_table(table)
         except (ValueError, IndexError, KeyError):
-            return True  # a new node, or one that doesn't start with what can't be understood, and says why
+            return True  # a new node, or a corrupt table that prevents the start and is reported there
         primary = others.get(me.primary_id)
         known = primary is not None and self._is_node(primary.address, primary.port, me.primary_id)
         return known or not me.primary_id
 
-    def _may_copy(self, state: ServerState) -> bool:
-        """Whether whom it follows is its primary; a primary follows nobody, and may at any later moment."""
+    def _upstream_is_expected(self, state: ServerState) -> bool:
+        """Return whether the upstream is the expected node. True for a primary, which may be demoted at any time."""
         facts = state.facts
         return not state.is_replica or self._is_node(
             facts.get("master_host", ""), int(facts.get("master_port") or 0), state.primary_id
@@ -443,25 +465,29 @@ class Upstream:
         except (OSError, MalformedReply):
             return False
 
-    def _keep_apart(self, *, apart: bool) -> None:
-        self._kept.keep_apart(apart=apart)
+    def _set_blocked(self, *, apart: bool) -> None:
+        self._config.keep_apart(apart=apart)
         try:
-            self._own_link().ask(("CONFIG", "SET", "primaryauth", self._kept.signs_in_with))
+            self._own_link().ask(("CONFIG", "SET", "primaryauth", self._config.signs_in_with))
         except (OSError, MalformedReply) as error:
-            self._hang_up()
-            self._kept.keep_apart(apart=not apart)
+            self._disconnect()
+            self._config.keep_apart(apart=not apart)
             self._log.warning("upstream", f"the own server can't be told with what to sign in: {error}")
             return
         self._log.info("upstream", APART if apart else "the server may copy its primary")
 
     def _own_link(self) -> Link:
-        """Kept: when it is needed there may be no room for another, since who loses its primary gets its clients."""
+        """Return a persistent connection to the local server.
+
+        It is opened in advance: a replica that loses its primary receives that primary's clients, which may exhaust
+        `maxclients`.
+        """
         if self._own is None or self._own.gone():
-            self._hang_up()
+            self._disconnect()
             self._own = self._own_server()
         return self._own
 
-    def _hang_up(self) -> None:
+    def _disconnect(self) -> None:
         if self._own is not None:
             self._own.close()
             self._own = None

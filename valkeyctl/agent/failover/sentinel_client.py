@@ -18,36 +18,36 @@ from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.sentinel.model import OPERATOR, is_refused, majority, named_by
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Where the Sentinels are, also while DNS doesn't say: it may be away just when a node is lost, and they are needed.
+# The Sentinels' addresses. They are cached because DNS may fail with the same Kubernetes node as the primary.
 
 
 class SentinelAddresses:
-    """The address of each host as it was found last. For any thread."""
+    """A thread-safe cache of the last resolved IP address of each Sentinel host."""
 
     def __init__(self, secure: Callable[[str], Secure | None] = lambda _: None) -> None:
-        """Nothing is known yet. `secure`: how to make sure of who answers as a host, None where it's in plaintext."""
+        """Create an empty cache. `secure` returns the TLS setup for a host, or None for plaintext."""
         self.secure = secure
-        self._found: dict[str, str] = {}
-        self._looking: set[str] = set()
+        self._resolved: dict[str, str] = {}
+        self._resolving: set[str] = set()
 
     def of(self, host: str) -> str:
-        """Its address: at once where it is known, otherwise as soon as DNS answers. Raises OSError."""
-        return self._found.get(host) or self._look(host)
+        """Return the cached address of `host`, blocking on DNS if there is none. Raises OSError."""
+        return self._resolved.get(host) or self._resolve(host)
 
     def doubt(self, host: str) -> None:
-        """Look again, since nobody who belongs there answered. What was found before holds until something else is."""
-        if host in self._looking or host not in self._found:
-            return  # DNS may take very long, and more questions don't help
-        self._looking.add(host)
+        """Resolve `host` again after a failed request. The cached address stays if the lookup fails."""
+        if host in self._resolving or host not in self._resolved:
+            return  # DNS can be very slow, and concurrent lookups do not help
+        self._resolving.add(host)
         try:
             with contextlib.suppress(OSError):
-                self._look(host)
+                self._resolve(host)
         finally:
-            self._looking.discard(host)
+            self._resolving.discard(host)
 
-    def _look(self, host: str) -> str:
+    def _resolve(self, host: str) -> str:
         address = str(socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)[0][4][0])
-        self._found[host] = address
+        self._resolved[host] = address
         return address
 
 
@@ -55,20 +55,27 @@ class SentinelAddresses:
 # Queries to the Sentinels for the current primary. The server's start waits for the result.
 
 ANSWER_S = 1.0
-"""How long one Sentinel may take."""
+"""Timeout of a request to one Sentinel, in seconds."""
 _UNKNOWN_NAME = "No such master"
 
 
 @dataclass(frozen=True)
 class SentinelReply:
-    """What one Sentinel says. `named` is whom it calls the primary, None where it doesn't know the name.
+    """One Sentinel's view of the monitored primary.
 
-    `epoch` tells which of two Sentinels that name different servers knows the newer configuration. `failing_over`: it
-    leads a failover now; `down`: it calls the primary down; `agreed`: so many others do that a failover is due;
-    `silent_s`: for how long it hasn't answered this one.
-    `refused`: where it takes a replica or another Sentinel to be, it is answered with errors alone.
-    `runs` are the servers that it asks: the host, the run that it was told last, and how many milliseconds ago.
-    `others` is how many other Sentinels it knows. `id` is its own.
+    Attributes:
+        sentinel: The Sentinel's address.
+        named: The primary that it reports; None if it does not monitor the name.
+        epoch: Its config epoch. If two Sentinels disagree, the higher epoch is newer.
+        failing_over: Whether it is leading a failover.
+        down: Whether it flags the primary as `s_down` or `o_down`.
+        agreed: Whether it flags the primary as `o_down`, so that a failover is due.
+        silent_s: Seconds since the primary's last valid reply to its `PING`.
+        refused: Whether a replica or another Sentinel answers it only with errors.
+        runs: For each monitored server: the host, the run ID from the last `INFO`, and that reply's age in
+            milliseconds.
+        others: The number of other Sentinels that it knows.
+        id: Its Sentinel ID.
     """
 
     sentinel: Address
@@ -86,57 +93,60 @@ class SentinelReply:
 
 @dataclass(frozen=True)
 class SentinelQuorum:
-    """What those said that answered. `size` is how many Sentinels are declared, 0 where that isn't known."""
+    """The replies of the Sentinels that answered (`words`), and the number in the spec (`size`, 0 if unknown)."""
 
     words: tuple[SentinelReply, ...] = ()
     size: int = 0
 
     @cached_property
     def naming(self) -> tuple[SentinelReply, ...]:
-        """Those that know the name."""
-        return tuple(word for word in self.words if word.named is not None)
+        """Return the replies of the Sentinels that monitor the name."""
+        return tuple(reply for reply in self.words if reply.named is not None)
 
     @property
     def is_sure(self) -> bool:
-        """Whether so many know the name that no newer configuration can have been voted for without one of them."""
-        size = self.size or 1 + max((word.others for word in self.words), default=0)
+        """Return whether a majority monitors the name and answered, so that no newer election can have been missed."""
+        size = self.size or 1 + max((reply.others for reply in self.words), default=0)
         return len(self.naming) >= majority(size)
 
     @property
     def is_blank(self) -> bool:
-        """Whether nobody knows the name of most who answer, as where all lost what they knew: nobody can be elected."""
+        """Return whether a majority answered and none monitors the name, so that no failover is possible.
+
+        This happens when all Sentinels have lost their state.
+        """
         return not self.naming and 0 < majority(self.size) <= len(self.words) and self.size > 0
 
     @property
     def epoch(self) -> int:
-        """That of the newest configuration."""
-        return max((word.epoch for word in self.naming), default=0)
+        """Return the highest config epoch."""
+        return max((reply.epoch for reply in self.naming), default=0)
 
     @cached_property
     def named(self) -> Address | None:
-        """Whom the newest configuration names; None where nobody names one, or two of the same age differ.
+        """Return the primary of the newest configuration; None if there is none or replies with that epoch disagree.
 
-        Who leads a failover has its epoch first. Should it name the former primary with that still, as where it was
-        done between two of its answers, the others count.
+        The leader of a failover gets the new epoch first, and can still report the old primary with it if the promotion
+        happened between two of its replies. Other Sentinels with that epoch therefore take precedence.
         """
-        latest = [word for word in self.naming if word.epoch == self.epoch]
-        named = {word.named for word in latest if not word.failing_over} or {word.named for word in latest}
+        latest = [reply for reply in self.naming if reply.epoch == self.epoch]
+        named = {reply.named for reply in latest if not reply.failing_over} or {reply.named for reply in latest}
         return named.pop() if len(named) == 1 else None
 
     @property
     def failing_over(self) -> bool:
-        """Whether a failover is under way."""
-        return any(word.failing_over for word in self.words)
+        """Return whether any Sentinel is leading a failover."""
+        return any(reply.failing_over for reply in self.words)
 
     @property
     def silent_s(self) -> float:
-        """For how long the primary hasn't answered the Sentinel that has waited longest."""
-        return max((word.silent_s for word in self.naming), default=0.0)
+        """Return the longest time, in seconds, for which a Sentinel has had no valid reply from the primary."""
+        return max((reply.silent_s for reply in self.naming), default=0.0)
 
     @property
     def calls_it_down(self) -> bool:
-        """Whether any Sentinel calls the primary down."""
-        return any(word.down for word in self.words)
+        """Return whether any Sentinel flags the primary as down."""
+        return any(reply.down for reply in self.words)
 
 
 def ask(
@@ -148,37 +158,38 @@ def ask(
     size: int = 0,
     timeout_s: float = ANSWER_S,
 ) -> SentinelQuorum:
-    """Ask all at once what they monitor under a name; who doesn't answer in time isn't in it. Never raises.
+    """Query all Sentinels in parallel about the monitored `name`. Never raises.
 
-    `passwords`: any of which a Sentinel may take.
+    Sentinels that fail or exceed `timeout_s` seconds are omitted. Any of `passwords` may be the valid one. `size` is
+    the number of Sentinels in the spec, or 0 if unknown.
     """
     answers: queue.SimpleQueue[SentinelReply | None] = queue.SimpleQueue()
 
     def talk(at: Address) -> None:
-        word = None
+        reply = None
         with contextlib.suppress(OSError, MalformedReply, ValueError, KeyError):
-            word = _ask(at, name, passwords, places, timeout_s)
-        answers.put(word)
-        if word is None:
+            reply = _ask(at, name, passwords, places, timeout_s)
+        answers.put(reply)
+        if reply is None:
             places.doubt(at.host)
 
     for at in sentinels:
-        # Names may take long to be found where DNS is away: then the thread is left to itself.
+        # A DNS lookup can outlast the timeout, in which case its thread is abandoned.
         threading.Thread(target=talk, args=(at,), name="ask a Sentinel", daemon=True).start()
-    deadline, words = time.monotonic() + timeout_s, dict[str, SentinelReply]()
+    deadline, replies = time.monotonic() + timeout_s, dict[str, SentinelReply]()
     for _ in sentinels:
         try:
-            word = answers.get(timeout=max(0.0, deadline - time.monotonic()))
+            reply = answers.get(timeout=max(0.0, deadline - time.monotonic()))
         except queue.Empty:
             break
-        if word is not None:
-            # One that has another's former address is still one.
-            words[word.id] = word
-    return SentinelQuorum(tuple(sorted(words.values(), key=lambda word: str(word.sentinel))), size)
+        if reply is not None:
+            # Key by ID, so that a Sentinel that now has another's cached address is counted once.
+            replies[reply.id] = reply
+    return SentinelQuorum(tuple(sorted(replies.values(), key=lambda reply: str(reply.sentinel))), size)
 
 
 def signed_in(at: Address, passwords: Sequence[bytes], places: SentinelAddresses, timeout_s: float = ANSWER_S) -> Link:
-    """Connect to a Sentinel as its operator. Raises MalformedReply or OSError (PermissionError if AUTH fails)."""
+    """Connect to a Sentinel as `OPERATOR`. Raises MalformedReply or OSError (PermissionError if `AUTH` fails)."""
     where = (places.of(at.host), at.port)
     return connected(*where, passwords, timeout_s, user=OPERATOR, secure=places.secure(at.host))
 
@@ -187,14 +198,16 @@ def _ask(
     at: Address, name: str, passwords: Sequence[bytes], places: SentinelAddresses, timeout_s: float
 ) -> SentinelReply | None:
     with signed_in(at, passwords, places, timeout_s) as link:
-        asked = ("MASTER", "REPLICAS", "SENTINELS")
-        own_id, told, *known = link.ask(("SENTINEL", "MYID"), *(("SENTINEL", what, name) for what in asked))
+        subcommands = ("MASTER", "REPLICAS", "SENTINELS")
+        own_id, primary, *listings = link.ask(("SENTINEL", "MYID"), *(("SENTINEL", what, name) for what in subcommands))
     if not isinstance(own_id, bytes):
         return None
-    if isinstance(told, ErrorReply):
-        return SentinelReply(at, id=own_id.decode()) if _UNKNOWN_NAME in told.text else None
-    fields = _pairs(told)
-    replicas, others = ([_pairs(one) for one in those] if isinstance(those, list) else [] for those in known)
+    if isinstance(primary, ErrorReply):
+        return SentinelReply(at, id=own_id.decode()) if _UNKNOWN_NAME in primary.text else None
+    fields = _pairs(primary)
+    replicas, others = (
+        [_pairs(entry) for entry in entries] if isinstance(entries, list) else [] for entries in listings
+    )
     flags, named = set(fields["flags"].split(",")), named_by(fields, replicas)
     return SentinelReply(
         at,
@@ -204,8 +217,8 @@ def _ask(
         down=bool(flags & {"s_down", "o_down"}),
         agreed="o_down" in flags,
         silent_s=int(fields.get("last-ok-ping-reply", "0")) / 1000,
-        refused=any(is_refused(one) for one in (*replicas, *others)),
-        runs=tuple((one["ip"], one["runid"], int(one.get("info-refresh", "0"))) for one in (fields, *replicas)),
+        refused=any(is_refused(entry) for entry in (*replicas, *others)),
+        runs=tuple((entry["ip"], entry["runid"], int(entry.get("info-refresh", "0"))) for entry in (fields, *replicas)),
         others=int(fields.get("num-other-sentinels", "0")),
         id=own_id.decode(),
     )
@@ -219,32 +232,37 @@ def _pairs(told: Reply) -> dict[str, str]:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Sentinels give up a failover only after `failoverTimeout`, and try again after twice that. Both is asked for sooner.
+# Stuck failovers. Sentinels abort a failover only after `failoverTimeout`, and retry only after twice that time.
 #
-# It matters where all servers die at once. Then a Sentinel may choose a replica that dies in the same moment, and wait
-# for it, while the primary is back and mustn't start. Or it finds nobody who runs, and the replicas come a moment
-# later. Whether to fail over, and to whom, stays the Sentinels' own to decide.
+# The agent shortens both waits, which matters when all servers die at once. A Sentinel may select a replica that dies
+# at the same moment and wait for it, while the primary is ready to restart but must not. Or it may find no running
+# replica just before the replicas return. The Sentinels still decide whether the primary is down and which replica to
+# promote.
 
 HOPELESS_S = 2.0
-"""So long nobody has run who could take the role: one that was promoted just before it died would have told."""
+"""Seconds without any running server after which a failover is aborted.
+
+A replica that was promoted just before it died would have been reported by then.
+"""
 SHORT_MS = 1500
-"""The `failover-timeout` that ends a failover which began `HOPELESS_S` ago. Until twice this has passed none begins
-anew, which is time enough to set it back.
+"""The temporary `failover-timeout` that aborts a failover begun `HOPELESS_S` ago.
+
+No new failover starts for twice this time, which is long enough to restore the setting.
 """
 NOTICED_S = 0.3
-"""A Sentinel looks at its failover ten times a second."""
+"""Seconds for a Sentinel to act on a command. It checks its failover ten times a second."""
 OVERDUE_S = 5.0
-"""A primary that enough Sentinels call down is failed over within two seconds, where they try."""
+"""Seconds in `o_down` after which a failover is overdue. Sentinels that attempt one need at most two seconds."""
 
 SignedIn = Callable[[Address], AbstractContextManager[Link]]
-"""A connection to one Sentinel that is signed in as its operator. Raises OSError or MalformedReply."""
+"""A function that connects to a Sentinel as `OPERATOR`. It raises OSError or MalformedReply."""
 
 
 class Failovers:
-    """What one agent tells the Sentinels of their failovers. Each method is for one thread."""
+    """The commands that abort a stuck Sentinel failover or start an overdue one. Each method is for a single thread."""
 
     def __init__(self, signed_in: SignedIn, log: Log, now: Callable[[], float] = time.monotonic) -> None:
-        """Nothing was seen yet."""
+        """Store the dependencies. `now` returns a monotonic time in seconds."""
         self._signed_in = signed_in
         self._log = log
         self._now = now
@@ -252,24 +270,27 @@ class Failovers:
         self._overdue_since: float | None = None
 
     def end(self, name: str, found: SentinelQuorum, timeout_ms: int, *, hopeless: bool) -> None:
-        """Have a failover of the primary `name` given up once it was `hopeless` for a while; `timeout_ms` is what is
-        declared. To be called with each look. Never raises.
+        """Abort the failover of `name` once `hopeless` has been true for `HOPELESS_S`.
+
+        Briefly lowers `failover-timeout` and then restores it to `timeout_ms`. Call this after every query. Never
+        raises.
         """
         self._hopeless_since = (self._hopeless_since or self._now()) if hopeless else None
         if self._hopeless_since is None or self._now() - self._hopeless_since < HOPELESS_S:
             return
         self._hopeless_since = None
-        for at in (word.sentinel for word in found.words if word.failing_over):
+        for at in (reply.sentinel for reply in found.words if reply.failing_over):
             setting = ("SENTINEL", "SET", name, "failover-timeout")
             self._tell(at, "nobody runs whom it could promote", (*setting, SHORT_MS), (*setting, timeout_ms))
 
     def begin(self, name: str, found: SentinelQuorum, may: Callable[[], bool]) -> None:
-        """Have one begun that is overdue: for a replica whose primary is down. To be called with each look.
+        """Run `SENTINEL FAILOVER` if the primary has been `o_down` for `OVERDUE_S` without a failover.
 
-        `may` is asked right before. Sentinels go on calling a primary down until their next ping, and know nothing of
-        what is on its disk. Never raises.
+        A replica whose primary is down calls this after every query. `may` is checked immediately before the command,
+        because Sentinels flag a primary as down until their next `PING` and know nothing about the data on its disk.
+        Never raises.
         """
-        agreed = [word.sentinel for word in found.naming if word.agreed]
+        agreed = [reply.sentinel for reply in found.naming if reply.agreed]
         due = bool(agreed) and found.is_sure and not found.failing_over
         self._overdue_since = (self._overdue_since or self._now()) if due else None
         if self._overdue_since is None or self._now() - self._overdue_since < OVERDUE_S:
@@ -280,11 +301,11 @@ class Failovers:
         self._tell(agreed[0], "the primary is down, and nobody fails over", ("SENTINEL", "FAILOVER", name))
 
     def forget(self) -> None:
-        """There is a primary again."""
+        """Reset the timer of `begin`, because there is a primary again."""
         self._overdue_since = None
 
     def _tell(self, at: Address, why: str, *commands: Command) -> None:
-        """Tell one Sentinel one thing after the other, with time to act on each."""
+        """Send commands to one Sentinel, pausing between them so that it can act on each. Logs failures."""
         self._log.info("sentinels", f"{why}; {at} is told {' '.join(map(str, commands[0]))}")
         try:
             with self._signed_in(at) as link:

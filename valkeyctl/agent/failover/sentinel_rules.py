@@ -1,4 +1,14 @@
-"""Startup rules of a member in the Sentinel failover mode. Pure."""
+"""Startup rules of a member in the Sentinel failover mode. Pure.
+
+The rules consult the Sentinels first, then the other agents, then the local disk:
+
+- A server never starts as the primary while another member has newer data, whether its own is old or empty. While it
+  stays down, the Sentinels fail over, and it then joins as a replica.
+- If all servers died at once, the primary may have writes that its replicas lack, and a replica that started first
+  would be promoted. Replicas therefore wait for the primary as long as none of them is running.
+- A restarted replica may not be promoted until it has synced with its primary or no other member can have newer data,
+  because the first replica to return may have been down for a long time.
+"""
 
 from __future__ import annotations
 
@@ -14,34 +24,30 @@ from valkeyctl.agent.replication.member_status import ReplicationMemberStatus
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import majority
 
-# How a server may start where Sentinels decide: asked are they, then the other agents, then the own disk. Pure.
-#
-# Never as the primary while a member is ahead, for which empty and old count alike: while its server stays down, the
-# Sentinels find that out and fail over, and it joins as a replica.
-#
-# Where all died at once it is the other way round. The primary has what its replicas hadn't heard yet, and a replica
-# that runs before it would be promoted. So replicas wait for it, as long as none of them runs.
-#
-# And no replica may be promoted from its start on, but once it has copied its primary, or nobody else can have more:
-# the first that is back may have been away for long.
-
 COUNCIL_S = 2.0
-"""How long Sentinels that don't answer are waited for; then it starts as a replica, and they are asked on."""
+"""Seconds to wait for a majority of the Sentinels. The server then starts as a replica, and the queries continue."""
 START_S = 2.0
-"""How long a server takes at most, on a busy machine, from the permission to start until the Sentinels hear of it."""
+"""Maximum seconds, on a busy machine, from the permission to start until the Sentinels notice the server."""
 LOCATED_S = 8.0
-"""How long an agent that has just started needs at most, on a busy machine, to learn where the others are now."""
+"""Maximum seconds, on a busy machine, for a newly started agent to discover the addresses of its peers."""
 FAILED_OVER_S = 8.0
-"""In this time after they have called it down they have failed over, where they can."""
+"""Seconds in which the Sentinels complete a failover, if they can, after flagging the primary as down."""
 
 
 @dataclass(frozen=True)
 class StartupState:
-    """What is known when a server that is down asks to start, or one that follows nobody could be the primary.
+    """The input for deciding the role of a stopped server, or of a running replica without a primary.
 
-    `named` is the member that the Sentinels' newest configuration names (None: nobody, or a stranger). `declared` are
-    the members, `formed` whether the dataset was Ready before, `waited_s` how long it has waited. `down_after_s` is how
-    long a server is silent until the Sentinels fail over. `persistent`: the members' volumes outlive their Pods.
+    Attributes:
+        me: The local status.
+        told: The peers' statuses.
+        council: The Sentinels' replies.
+        named: The primary in the Sentinels' newest configuration; None if there is none or it is not a member.
+        declared: The members in the spec.
+        formed: Whether the replication group has been Ready before.
+        persistent: Whether the members' volumes outlive their Pods.
+        waited_s: Seconds waited so far.
+        down_after_s: The Sentinels' `down-after-milliseconds`, in seconds.
     """
 
     me: ReplicationMemberStatus
@@ -56,77 +62,83 @@ class StartupState:
 
     @property
     def rules(self) -> Rules:
-        """How long is waited. A member whose agent is silent may be promoted by the Sentinels, who take their time."""
+        """Return the timeouts, long enough for the Sentinels to promote a member whose agent does not answer."""
         return Rules.for_node_timeout(self.down_after_s)
 
 
 def start_as(s: StartupState) -> StartAs | Wait:
-    """How the server may start."""
+    """Decide whether the server may start, and in which role."""
     if not s.formed:
         return StartAs("who is the first primary is to be decided")
     if s.council.is_sure and s.named == s.me.member:
-        return _named(s)
+        return _start_as_primary(s)
     if s.council.is_sure and s.named is not None:
-        return _another_named(s, s.named)
-    return _without_word(s)
+        return _start_as_replica(s, s.named)
+    return _start_without_quorum(s)
 
 
 def is_hopeless(s: StartupState) -> bool:
-    """Whether the Sentinels fail over from this one, and nobody runs who could take the role: they chose one that died
-    just then, and would wait for it until `failoverTimeout`.
+    """Return whether the Sentinels are failing over from this member while no server is running.
+
+    They selected a replica that died at that moment, and would wait for it until `failoverTimeout`.
     """
     others = set(s.declared) - {s.me.member}
-    nobody_runs = not s.me.running and others <= set(s.told) and not any(tale.running for tale in s.told.values())
+    nobody_runs = not s.me.running and others <= set(s.told) and not any(status.running for status in s.told.values())
     return s.council.is_sure and s.named == s.me.member and s.council.failing_over and nobody_runs
 
 
 def may_replace(s: StartupState) -> bool:
-    """Whether a replica may be promoted, and ask for it. `waited_s`: since nobody tells of a primary any more.
+    """Return whether this replica may be promoted and may request a failover.
 
-    Never beside one that lives: it may only be out of the Sentinels' reach.
+    `s.waited_s` is the time since any peer last reported being a primary. The result is False while one does, because
+    that primary may only be unreachable for the Sentinels.
     """
-    if s.named in (None, s.me.member) or any(tale.is_primary for tale in s.told.values()):
+    if s.named in (None, s.me.member) or any(status.is_primary for status in s.told.values()):
         return False
-    return s.waited_s >= _humble_s(s)
+    return s.waited_s >= _promotion_delay_s(s)
 
 
-def _humble_s(s: StartupState) -> float:
-    """How long a replica gives way to whoever may have more: the primary, and where it has copied nothing since it
-    started, so that its data is of unknown age, all others. Most members are enough to judge by, if it has anything.
+def _promotion_delay_s(s: StartupState) -> float:
+    """Return the seconds to wait before promoting this replica, so that a peer with newer data can go first.
+
+    A synced replica defers only to the primary. One that has not synced since it started has data of unknown age and
+    defers to all members; if its data is usable, the statuses of a majority are enough.
     """
-    scale = CandidateRanking((s.me, *s.told.values()))
-    # Known to be old, where its primary had begun to send it everything anew.
+    ranking = CandidateRanking((s.me, *s.told.values()))
+    # `synced is False` means that the data is known to be stale, as when a full sync had begun.
     unfinished = s.me.data.kind is Kind.NOTHING or s.me.synced is False
-    has_copied = s.me.data.kind is Kind.LIVE and not unfinished
-    if ahead := [tale for member, tale in s.told.items() if _comes_first(s, scale, member, has_copied=has_copied)]:
-        return s.rules.alive_s if unfinished or any(tale.running for tale in ahead) else s.rules.stuck_s
-    heard, declared = 1 + len(s.told), len(s.declared)
-    if has_copied or heard >= declared:
+    has_synced = s.me.data.kind is Kind.LIVE and not unfinished
+    if ahead := [
+        status for member, status in s.told.items() if _comes_first(s, ranking, member, has_copied=has_synced)
+    ]:
+        return s.rules.alive_s if unfinished or any(status.running for status in ahead) else s.rules.stuck_s
+    answered, declared = 1 + len(s.told), len(s.declared)
+    if has_synced or answered >= declared:
         return 0.0
     if unfinished:
         return s.rules.alive_s if s.persistent else s.rules.absent_s
-    return 0.0 if heard >= majority(declared) else s.rules.stuck_s
+    return 0.0 if answered >= majority(declared) else s.rules.stuck_s
 
 
 def _comes_first(s: StartupState, scale: CandidateRanking, member: Member, *, has_copied: bool) -> bool:
-    """Whether a member is to be promoted rather, or to be the primary again."""
-    tale = s.told[member]
-    if tale.wants_to_stop and has_copied:
+    """Return whether `member` should be promoted, or resume as the primary, in preference to this replica."""
+    status = s.told[member]
+    if status.wants_to_stop and has_copied:
         return False
     if member == s.named:
-        return tale.running or (tale.data.kind is not Kind.NOTHING and not scale.is_ahead(s.me, tale))
-    return not has_copied and scale.replica(tale) > scale.replica(s.me)
+        return status.running or (status.data.kind is not Kind.NOTHING and not scale.is_ahead(s.me, status))
+    return not has_copied and scale.replica(status) > scale.replica(s.me)
 
 
-def _another_named(s: StartupState, named: Member) -> StartAs | Wait:
-    """The Sentinels say that another one is the primary: it starts first, where nobody runs."""
+def _start_as_replica(s: StartupState, named: Member) -> StartAs | Wait:
+    """Start as a replica of `named`. If no other replica is running, wait for `named` to start first."""
     follow = StartAs("the Sentinels name it", named)
-    if any(tale.running for member, tale in s.told.items() if member != named):
+    if any(status.running for member, status in s.told.items() if member != named):
         return follow
     primary = s.told.get(named)
     if primary is None:
         why, until_s = f"{named} is not heard yet, and may have newer data", LOCATED_S
-    elif primary.wants_to_stop or primary.data.kind is Kind.NOTHING or _scale(s).is_ahead(s.me, primary):
+    elif primary.wants_to_stop or primary.data.kind is Kind.NOTHING or _ranking(s).is_ahead(s.me, primary):
         return follow
     elif primary.held:
         why, until_s = f"{named} is about to start, and has newer data", s.rules.stuck_s
@@ -137,78 +149,80 @@ def _another_named(s: StartupState, named: Member) -> StartAs | Wait:
     return Wait(why, until_s) if s.waited_s < until_s else follow
 
 
-def _named(s: StartupState) -> StartAs | Wait:
-    """The Sentinels say that this one is the primary."""
-    if failover := _failover(s):
+def _start_as_primary(s: StartupState) -> StartAs | Wait:
+    """Decide for the member that the Sentinels report as the primary."""
+    if failover := _pending_failover(s):
         return _wait(s, *failover)
-    others = [str(member) for member, tale in sorted(s.told.items()) if tale.is_primary]
+    others = [str(member) for member, status in sorted(s.told.items()) if status.is_primary]
     if others:
         return _wait(s, s.rules.stuck_s, f"{' and '.join(others)} is a primary, and the Sentinels name this one")
     ahead = _ahead(s)
     if ahead:
-        names = " and ".join(str(tale.member) for tale in ahead)
+        names = " and ".join(str(status.member) for status in ahead)
         why = f"{names} has newer data than its own ({s.me.data.kind}), and isn't promoted yet"
-        return _wait(s, s.rules.alive_s if any(tale.running for tale in ahead) else s.rules.stuck_s, why)
+        return _wait(s, s.rules.alive_s if any(status.running for status in ahead) else s.rules.stuck_s, why)
     silent = sorted(str(member) for member in s.declared if member != s.me.member and member not in s.told)
-    patience_s = _patience_s(s)
-    if silent and s.waited_s < patience_s:
-        return Wait(f"not heard yet: {', '.join(silent)}", patience_s)
+    timeout_s = _peer_timeout_s(s)
+    if silent and s.waited_s < timeout_s:
+        return Wait(f"not heard yet: {', '.join(silent)}", timeout_s)
     why = "the Sentinels name it, and nobody else is ahead"
     if silent:
         return StartAs(f"{why}; not heard: {', '.join(silent)}", writable=True, warning=True)
     return StartAs(why, writable=True)
 
 
-def _patience_s(s: StartupState) -> float:
-    """How long the named primary waits for those that are silent."""
+def _peer_timeout_s(s: StartupState) -> float:
+    """Return the seconds that the reported primary waits for peers that do not answer."""
     if s.me.data.kind in (Kind.LOG, Kind.FULL_LOG):
         return s.rules.log_s
-    # Its volume is lost, and theirs may have everything: whoever comes late would copy the emptiness.
+    # If this volume was lost, a peer may have all the data, and a sync from this empty primary would erase it.
     lost = s.persistent and s.me.data.kind is Kind.NOTHING
     return s.rules.alive_s if lost else s.rules.absent_s
 
 
-def _failover(s: StartupState) -> tuple[float, str] | None:
-    """How long to wait for a failover, and what to say of it; None where there is none, nor will be one in a moment.
+def _pending_failover(s: StartupState) -> tuple[float, str] | None:
+    """Return the timeout and the reason to wait for a current or imminent failover; None if there is none.
 
-    Sentinels don't give one up because the primary is back: it would take writes beside its successor.
+    Sentinels do not abort a failover when the old primary returns, so it would accept writes alongside the new one.
     """
     if s.council.failing_over:
         return s.rules.stuck_s, "the Sentinels fail over"
-    heard_in_s = 0.0 if s.me.running else START_S
-    if s.council.silent_s + heard_in_s <= s.down_after_s or not any(tale.candidate for tale in s.told.values()):
+    noticed_in_s = 0.0 if s.me.running else START_S
+    if s.council.silent_s + noticed_in_s <= s.down_after_s or not any(status.candidate for status in s.told.values()):
         return None
     until_s = s.down_after_s + FAILED_OVER_S
-    if s.council.silent_s > until_s and not _ahead(s) and not any(tale.is_primary for tale in s.told.values()):
-        # They found nobody to promote, and try again at a time that they don't tell; but not once they hear of a server
-        # that runs. Until then it takes no writes.
+    if s.council.silent_s > until_s and not _ahead(s) and not any(status.is_primary for status in s.told.values()):
+        # The Sentinels found no replica to promote and will retry at an unknown time, unless they reach this server
+        # first. Start without accepting writes until they do.
         return 0.0, "the Sentinels haven't failed over, and may still do so"
     return until_s, "the Sentinels are about to fail over"
 
 
 def _wait(s: StartupState, until_s: float, why: str) -> StartAs | Wait:
-    """Wait, and then go on without taking writes: that is never wrong."""
+    """Wait until `until_s`, then start as a replica without a primary, which is always safe."""
     return Wait(why, until_s) if s.waited_s < until_s else StartAs(why, warning=True)
 
 
 def _ahead(s: StartupState) -> list[ReplicationMemberStatus]:
-    """The members that have newer data than this one has, or would have if it started now."""
-    scale = _scale(s)
-    return [s.told[m] for m in sorted(s.told) if not s.told[m].wants_to_stop and scale.is_ahead(s.told[m], s.me)]
+    """Return the members with newer data than this one has or would load, except those that are stopping."""
+    ranking = _ranking(s)
+    return [s.told[m] for m in sorted(s.told) if not s.told[m].wants_to_stop and ranking.is_ahead(s.told[m], s.me)]
 
 
-def _scale(s: StartupState) -> CandidateRanking:
+def _ranking(s: StartupState) -> CandidateRanking:
     return CandidateRanking(s.told.values())
 
 
-def _without_word(s: StartupState) -> StartAs | Wait:
-    """Not enough Sentinels answer, or they name nobody of this dataset."""
-    primaries = [member for member, tale in sorted(s.told.items()) if tale.is_primary]
+def _start_without_quorum(s: StartupState) -> StartAs | Wait:
+    """Decide from the peers alone, because too few Sentinels answer or they report no member as the primary."""
+    primaries = [member for member, status in sorted(s.told.items()) if status.is_primary]
     if len(primaries) == 1:
         return StartAs("it is a primary, and not enough Sentinels answer", primaries[0])
-    above = {tale.upstream for tale in s.told.values() if tale.linked and tale.upstream is not None} - {s.me.member}
-    if len(above) == 1 and not primaries:
-        return StartAs("others follow it, and not enough Sentinels answer", above.pop())
+    upstreams = {status.upstream for status in s.told.values() if status.linked and status.upstream is not None} - {
+        s.me.member
+    }
+    if len(upstreams) == 1 and not primaries:
+        return StartAs("others follow it, and not enough Sentinels answer", upstreams.pop())
     if s.waited_s < COUNCIL_S:
         return Wait("not enough Sentinels answer", COUNCIL_S)
     return StartAs("not enough Sentinels answer")
