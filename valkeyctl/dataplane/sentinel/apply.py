@@ -24,23 +24,24 @@ from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.sentinel.steps import Action
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Handovers, which go on between two servers and a Sentinel and are seen through, since writes wait meanwhile.
+# Switchovers. They involve two servers and a Sentinel, and are polled to completion because writes are paused.
 #
-# Since 9.0 a Sentinel hands over together with the servers. Before that it promotes a replica and tells the old primary
-# some 8 s later, which takes writes meanwhile that are lost. So the servers do it there: `FAILOVER TO … TIMEOUT …` has
-# the primary hold back writes until that replica has all, and change its role in the same moment; then the Sentinel is
-# told to choose that replica. What stops writes is the server itself, bounded by the timeout that it was given: a run
-# that dies at any point leaves the old state, or the new one which the Sentinels don't know of yet. The next plan tells
-# them.
+# Since 9.0, a Sentinel can coordinate a switchover with the servers. An older Sentinel promotes a replica and demotes
+# the old primary about 8 s later, and the writes in between are lost. In that case the servers switch over first:
+# `FAILOVER TO … TIMEOUT …` pauses writes until the replica has caught up and then swaps the roles. `SENTINEL FAILOVER`
+# then makes the Sentinel select that replica.
+#
+# The server itself pauses writes, and the timeout bounds the pause. An interrupted run therefore leaves either the old
+# state, or the new state without the Sentinels knowing it, which the next plan repairs.
 
 GRACE_S = 3.0
 COORDINATED_S = 3.0
-"""How long a coordinated handover is seen through; the Sentinel has to be elected before it begins."""
-_LOOK_S = 0.01
+"""Seconds to wait for a coordinated switchover, including the Sentinel's election as the leader."""
+_POLL_S = 0.01
 
 
 class SwitchoverRunner:
-    """Carries out handovers over connections that stay open."""
+    """The executor of switchover steps, over pooled connections."""
 
     def __init__(self, sentinels: ConnectionPool, servers: ConnectionPool) -> None:
         self._sentinels = sentinels
@@ -52,69 +53,77 @@ class SwitchoverRunner:
         sentinels: Mapping[Member, Endpoint],
         servers: Mapping[Member, Endpoint],
     ) -> errors.ValkeyctlError | None:
-        """Hand the role over; the error when the servers or the Sentinel refused. Raises nothing.
+        """Run a switchover step. Never raises.
 
-        None says that it took place, or that a Sentinel is at it: the next look tells.
+        Returns the error if a server or the Sentinel is unreachable or rejects the step. None means that the switchover
+        completed or that a Sentinel is performing it; the next observation shows which.
         """
         primary, leader = (
             (step.member, step.sentinel) if isinstance(step, steps.Switchover) else (step.primary, step.member)
         )
         known = {**servers, **sentinels}
-        gone = next((member for member in (primary, step.to, leader) if member not in known), None)
-        if gone is not None:
-            return errors.ConnectFailed(f"{gone} has no Pod with an address", where=step.describe())
-        at = {member: servers[member] for member in (primary, step.to)}
+        missing = next((member for member in (primary, step.to, leader) if member not in known), None)
+        if missing is not None:
+            return errors.ConnectFailed(f"{missing} has no Pod with an address", where=step.describe())
+        endpoints = {member: servers[member] for member in (primary, step.to)}
         if isinstance(step, steps.Switchover):
-            ask: Command = ("FAILOVER", "TO", step.target.host, step.target.port, "TIMEOUT", step.timeout_ms)
-            error = self._move(at, primary, step.timeout_ms / 1000 + GRACE_S, ask)
+            command: Command = ("FAILOVER", "TO", step.target.host, step.target.port, "TIMEOUT", step.timeout_ms)
+            error = self._await_switchover(endpoints, primary, step.timeout_ms / 1000 + GRACE_S, command)
             return error or self._tell(leader, sentinels, ("SENTINEL", "FAILOVER", step.name))
         error = self._tell(leader, sentinels, ("SENTINEL", "FAILOVER", step.name, "COORDINATED"))
         if error is None:
-            self._move(at, primary, COORDINATED_S, None)
+            self._await_switchover(endpoints, primary, COORDINATED_S, None)
         return error
 
     def _tell(
         self, leader: Member, sentinels: Mapping[Member, Endpoint], command: Command
     ) -> errors.ValkeyctlError | None:
-        told = self._sentinels.each({leader: sentinels[leader]}, lambda session: session.ask([command])[0])[leader]
-        refused = isinstance(told, errors.ValkeyctlError) and "INPROG" not in told.what
-        return told if refused and isinstance(told, errors.ValkeyctlError) else None
+        reply = self._sentinels.each({leader: sentinels[leader]}, lambda session: session.ask([command])[0])[leader]
+        refused = isinstance(reply, errors.ValkeyctlError) and "INPROG" not in reply.what
+        return reply if refused and isinstance(reply, errors.ValkeyctlError) else None
 
-    def _move(
+    def _await_switchover(
         self, at: Mapping[Member, Endpoint], primary: Member, within_s: float, ask: Command | None
     ) -> errors.ValkeyctlError | None:
-        over = threading.Event()
+        finished = threading.Event()
 
         def talk(session: Session) -> None:
             if session.endpoint.member != primary:
-                _hurry(session, over, within_s)
+                _request_acks(session, finished, within_s)
                 return
             try:
                 move(session, within_s, ask)
             finally:
-                over.set()
+                finished.set()
 
-        patient = self._servers.patient(within_s + 1, lane=0 if ask is None else 1)
-        outcome = patient.each(at, talk)[primary]
+        pool = self._servers.patient(within_s + 1, lane=0 if ask is None else 1)
+        outcome = pool.each(at, talk)[primary]
         return outcome if isinstance(outcome, errors.ValkeyctlError) else None
 
 
 def move(session: Session, within_s: float, ask: Command | None) -> None:
-    """Have a primary give its role away by `ask`, and wait until it has; without, until somebody else had it so."""
+    """Send the `FAILOVER` command `ask` to a primary, and wait up to `within_s` seconds until it is a replica.
+
+    If `ask` is None, only wait for a switchover that a Sentinel started.
+
+    Raises:
+        errors.ErrorReply: The server rejected the command or aborted the switchover.
+        errors.NoAnswer: The switchover neither completed nor was aborted in time.
+    """
     if ask is not None:
-        asked = session.ask([ask])[0]
-        # It may be at it already, asked by a run that died, or be a replica by now.
-        if isinstance(asked, errors.ValkeyctlError) and not any(
-            text in asked.what for text in ("already in progress", "not valid when server is a replica")
+        result = session.ask([ask])[0]
+        # An interrupted run may already have started or completed this switchover.
+        if isinstance(result, errors.ValkeyctlError) and not any(
+            text in result.what for text in ("already in progress", "not valid when server is a replica")
         ):
-            raise asked
+            raise result
     deadline = time.monotonic() + within_s
     while time.monotonic() < deadline:
-        told = session.ask([observe.ROLE])[0]
-        if isinstance(told, errors.ValkeyctlError):
-            raise told
-        info = observe.fields(told.decode(errors="replace")) if isinstance(told, bytes) else {}
-        # One that has stepped back is a replica already, and takes its role again if the other doesn't take it.
+        reply = session.ask([observe.ROLE])[0]
+        if isinstance(reply, errors.ValkeyctlError):
+            raise reply
+        info = observe.fields(reply.decode(errors="replace")) if isinstance(reply, bytes) else {}
+        # The role alone is not enough: the old primary reports `slave` early, and reverts if the target fails.
         settled = info.get("master_failover_state", "no-failover") == "no-failover"
         if settled and info.get("role") == "slave":
             return
@@ -124,30 +133,31 @@ def move(session: Session, within_s: float, ask: Command | None) -> None:
                 "in time",
                 where=where(session.endpoint),
             )
-        time.sleep(_LOOK_S)
+        time.sleep(_POLL_S)
     raise errors.NoAnswer("the handover neither took place nor was given up", where=where(session.endpoint))
 
 
-def _hurry(session: Session, over: threading.Event, within_s: float) -> None:
-    """Have the replica tell its primary again and again how far it is, which it does by itself once a second.
+def _request_acks(session: Session, over: threading.Event, within_s: float) -> None:
+    """Make the replica acknowledge its offset repeatedly, instead of once a second, until `over` is set.
 
-    Always raises in the end: what isn't answered can't be told from what was refused, so this link isn't used again.
+    Always raises at the end so that the pool discards the connection: the command has no reply on success, so an unread
+    error reply could be mistaken for the reply to a later command.
     """
     deadline = time.monotonic() + within_s
     while not over.is_set() and time.monotonic() < deadline:
         session.tell(SAY_HOW_FAR)
-        over.wait(_LOOK_S)
+        over.wait(_POLL_S)
     raise errors.ConnectFailed("this link was for one purpose", where=where(session.endpoint))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Carry out steps at Sentinels and servers.
+# Execution of steps on Sentinels and servers.
 
 SERVER_COMMANDS_NEEDED: tuple[str, ...] = ("config|get", "config|set", "failover", "info", "replconf")
-"""The rights that it needs at the servers for this, and no more."""
+"""The minimal set of commands that this package needs on the servers."""
 
 Failures = Mapping[Action, errors.ValkeyctlError]
-# What is answered when a step had taken effect already, or is being carried out: it isn't a failure then.
+# Error replies that mean that a step has already taken effect or is in progress, and so are not failures.
 _TOOK_EFFECT: Mapping[type[Action], tuple[str, ...]] = {
     steps.Monitor: ("Duplicate master name", "Duplicate primary name"),
     steps.Remove: ("No such master",),
@@ -158,13 +168,13 @@ _TOOK_EFFECT: Mapping[type[Action], tuple[str, ...]] = {
 
 
 class StepExecutor:
-    """Carries out steps, over connections that stay open."""
+    """The executor of plan steps, over pooled connections."""
 
     def __init__(self, sentinels: ConnectionPool, servers: ConnectionPool, monitor_as: Credentials) -> None:
-        """`monitor_as` is with what the Sentinels sign in at the servers; it is told to nobody but them."""
+        """Store the pools and `monitor_as`, the Sentinels' credentials for the servers. Only Sentinels receive them."""
         self._sentinels = sentinels
         self._servers = servers
-        self._handing = SwitchoverRunner(sentinels, servers)
+        self._switchovers = SwitchoverRunner(sentinels, servers)
         self._monitor_as = monitor_as
 
     def carry_out(
@@ -173,24 +183,27 @@ class StepExecutor:
         sentinels: Mapping[Member, Endpoint],
         servers: Mapping[Member, Endpoint],
     ) -> Failures:
-        """Take steps at all their places at once, those of one place in order. Returns those that failed, and why.
+        """Run the steps and return the error of each one that failed.
 
-        A handover comes last and by itself, so that nothing else waits for it.
+        The Sentinels' steps run first, then the servers': in parallel across targets, and in order for each target.
+        Switchovers run last, one at a time, so that no other step waits for them.
         """
         handovers = [step for step in todo if isinstance(step, steps.Switchover | steps.Coordinate)]
         others = [step for step in todo if not isinstance(step, steps.Switchover | steps.Coordinate)]
         at_sentinels = [step for step in others if isinstance(step.member, Sentinel)]
         at_servers = [step for step in others if not isinstance(step.member, Sentinel)]
         failed = {
-            **self._all(self._sentinels, at_sentinels, sentinels),
-            **self._all(self._servers, at_servers, servers),
+            **self._run_parallel(self._sentinels, at_sentinels, sentinels),
+            **self._run_parallel(self._servers, at_servers, servers),
         }
         for step in handovers:
-            error = self._handing.hand_over(step, sentinels, servers)
+            error = self._switchovers.hand_over(step, sentinels, servers)
             failed.update({step: error} if error is not None else {})
         return failed
 
-    def _all(self, links: ConnectionPool, todo: Sequence[Action], endpoints: Mapping[Member, Endpoint]) -> Failures:
+    def _run_parallel(
+        self, links: ConnectionPool, todo: Sequence[Action], endpoints: Mapping[Member, Endpoint]
+    ) -> Failures:
         by_member: dict[Member, list[Action]] = defaultdict(list)
         failed: dict[Action, errors.ValkeyctlError] = {}
         for step in todo:
@@ -200,13 +213,15 @@ class StepExecutor:
                 failed[step] = errors.ConnectFailed(f"{step.member} has no Pod with an address", where=step.describe())
 
         def talk(session: Session) -> Failures:
-            return self._one(session, by_member[session.endpoint.member])
+            return self._run_on_session(session, by_member[session.endpoint.member])
 
-        for member, told in links.each({member: endpoints[member] for member in by_member}, talk).items():
-            failed.update(dict.fromkeys(by_member[member], told) if isinstance(told, errors.ValkeyctlError) else told)
+        for member, result in links.each({member: endpoints[member] for member in by_member}, talk).items():
+            failed.update(
+                dict.fromkeys(by_member[member], result) if isinstance(result, errors.ValkeyctlError) else result
+            )
         return failed
 
-    def _one(self, session: Session, todo: Sequence[Action]) -> Failures:
+    def _run_on_session(self, session: Session, todo: Sequence[Action]) -> Failures:
         commands = [(step, command) for step in todo for command in commands_of(step, self._monitor_as)]
         replies = session.ask([command for _, command in commands])
         failed: dict[Action, errors.ValkeyctlError] = {}
@@ -216,12 +231,15 @@ class StepExecutor:
                 and step not in failed
                 and not _took_effect(step, command, reply)
             ):
-                failed[step] = _in_our_words(reply)
+                failed[step] = _translate_error(reply)
         return failed
 
 
-def commands_of(step: Action, monitor_as: Credentials) -> list[Command]:  # noqa: PLR0911  (one case a step)
-    """What a step comes down to. Contains the password of `monitor_as` where the Sentinel needs it."""
+def commands_of(step: Action, monitor_as: Credentials) -> list[Command]:  # noqa: PLR0911  (one return per step)
+    """Return the commands that implement a step. They may contain the password of `monitor_as`, so do not log them.
+
+    Raises AssertionError for a switchover step, which `SwitchoverRunner` handles.
+    """
     match step:
         case steps.Remonitor(name=name):
             return [("SENTINEL", "REMOVE", name), *_monitor(step, monitor_as)]
@@ -234,7 +252,7 @@ def commands_of(step: Action, monitor_as: Credentials) -> list[Command]:  # noqa
         case steps.SetQuorum(name=name, quorum=quorum):
             return [("SENTINEL", "SET", name, "quorum", quorum)]
         case steps.SetAuth(name=name) | steps.Reconnect(name=name):
-            return _sign_in(name, monitor_as)
+            return _auth_commands(name, monitor_as)
         case steps.Reset(name=name):
             return [("SENTINEL", "RESET", name)]
         case steps.SetPriority(priority=priority):
@@ -248,16 +266,20 @@ def commands_of(step: Action, monitor_as: Credentials) -> list[Command]:  # noqa
 
 
 def _monitor(step: steps.Monitor, monitor_as: Credentials) -> list[Command]:
-    """A Sentinel that was told only the first of these is told the rest by the next plan."""
+    """Return the commands that start monitoring. If only the first takes effect, the next plan adds the rest."""
     return [
         ("SENTINEL", "MONITOR", step.name, step.address.host, step.address.port, step.quorum),
-        *_sign_in(step.name, monitor_as),
+        *_auth_commands(step.name, monitor_as),
         ("SENTINEL", "SET", step.name, *_flat(observe.set_parameters(step.parameters))),
     ]
 
 
-def _sign_in(name: str, monitor_as: Credentials) -> list[Command]:
-    """One command, so that no Sentinel signs in as the new user with the old password. Servers never log it."""
+def _auth_commands(name: str, monitor_as: Credentials) -> list[Command]:
+    """Return the command that sets a Sentinel's credentials for the servers; none without a password.
+
+    It is a single command, so that the Sentinel never combines the new user with the old password. Servers do not log
+    it.
+    """
     if monitor_as.password is None:
         return []
     user: Command = ("auth-user", monitor_as.user or "")
@@ -268,8 +290,8 @@ def _flat(options: Mapping[str, int]) -> Command:
     return tuple(part for pair in options.items() for part in pair)
 
 
-def _in_our_words(reply: errors.ValkeyctlError) -> errors.ValkeyctlError:
-    """A name may take DNS a while: who can't be found yet isn't a refusal, which would count."""
+def _translate_error(reply: errors.ValkeyctlError) -> errors.ValkeyctlError:
+    """Convert a hostname error to ConnectFailed: DNS can lag, so this must not count as a rejected step."""
     if "Invalid IP address or hostname" not in reply.what:
         return reply
     return errors.ConnectFailed(
@@ -286,13 +308,13 @@ def _took_effect(step: Action, command: Command, reply: errors.ValkeyctlError) -
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Have a set of Sentinels monitor one primary as declared: look, plan, take the steps, look again.
+# The reconcile loop of Sentinel monitoring: observe, plan, execute, repeat.
 
 NOBODY = Credentials()
 
 
 class SentinelWork:
-    """What the loop is about: the Sentinels and the servers of one monitored name, over connections that stay open."""
+    """The reconcile target for `reconcile.run`: the Sentinels and servers of one monitored name."""
 
     def __init__(
         self,
@@ -302,34 +324,38 @@ class SentinelWork:
         links: tuple[ConnectionPool, ConnectionPool],
         monitor_as: Credentials = NOBODY,
     ) -> None:
-        """`links` lead to the Sentinels and to the servers; with `monitor_as` the former sign in at the latter."""
+        """Set up observation and execution.
+
+        `links` are the connection pools for the Sentinels and the servers, in that order. `monitor_as` holds the
+        credentials with which the Sentinels authenticate to the servers.
+        """
         self.spec = spec
         to_sentinels, to_servers = links
-        self._hands = StepExecutor(to_sentinels, to_servers, monitor_as)
+        self._executor = StepExecutor(to_sentinels, to_servers, monitor_as)
         self._sentinels = MemberTracker[SentinelView](sentinels, lambda at: sentinels_over(to_sentinels, spec, at))
         self._servers = MemberTracker[ServerView](servers, lambda at: servers_over(to_servers, spec, at))
 
     @property
     def name(self) -> str:
-        """The monitored name."""
+        """Return the monitored name."""
         return self.spec.name
 
     def look(self) -> SentinelsView:
-        """One observation of all Sentinels and all servers."""
+        """Observe all Sentinels and servers once."""
         return SentinelsView(self._sentinels.look(), self._servers.look())
 
     def decide(self, view: SentinelsView) -> Plan[Action]:
-        """What to do next. Done only when each Sentinel could promote any replica."""
-        what = plan(self.spec, view)
-        waits = tuple(await_reach(SentinelState(self.spec, view))) if isinstance(what, Done) else ()
-        return Round((), waits) if waits else what
+        """Plan the next pass. The result is `Done` only once every Sentinel also reaches every replica."""
+        result = plan(self.spec, view)
+        waits = tuple(await_reach(SentinelState(self.spec, view))) if isinstance(result, Done) else ()
+        return Round((), waits) if waits else result
 
     def carry_out(self, todo: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
-        """Take steps; those that failed, and why."""
-        return self._hands.carry_out(todo, self._sentinels.endpoints, self._servers.endpoints)
+        """Run the steps and return the error of each one that failed."""
+        return self._executor.carry_out(todo, self._sentinels.endpoints, self._servers.endpoints)
 
     def summarize(self, view: SentinelsView) -> str:
-        """Who answers."""
+        """Return a progress message with the number of Sentinels that answered."""
         return f"{len(view.sentinels)} of {len(view.outcomes)} Sentinels answer"
 
 
@@ -345,7 +371,7 @@ def working(
     timeout_s: float = TIMEOUT_S,
     max_parallel: int = MAX_PARALLEL,
 ) -> Generator[SentinelWork]:
-    """The work of a converge, with its connections, which are closed at the end."""
+    """Yield a `SentinelWork` with new connection pools, and close them afterward."""
     with (
         ConnectionPool(sentinel_dialer, timeout_s=timeout_s, max_parallel=max_parallel) as to_sentinels,
         ConnectionPool(server_dialer, timeout_s=timeout_s, max_parallel=max_parallel) as to_servers,
@@ -367,11 +393,13 @@ def converge(
     timeout_s: float = TIMEOUT_S,
     max_parallel: int = MAX_PARALLEL,
 ) -> SentinelsView:
-    """Bring the Sentinels into the declared state; returns the observation that shows it.
+    """Reconcile the Sentinels with `spec` and return the final observation.
 
-    `sentinels` (by `model.sentinel`) and `servers` are the Pods that exist now, each kind with a dialer of its own;
-    with `monitor_as` the Sentinels sign in at the servers. Idempotent and resumable, and writes nothing when all is
-    right already. What it raises, and when the callbacks are called, is as `loop.run` says.
+    `sentinels` (keyed by `model.sentinel`) and `servers` discover the current Pods, and each has its own dialer.
+    `monitor_as` holds the credentials with which the Sentinels authenticate to the servers.
+
+    Idempotent and resumable; sends no changes if the state already matches. `reconcile.run` documents the deadline, the
+    callbacks and the errors.
     """
     with working(
         spec,

@@ -18,9 +18,12 @@ PRESENT, AGREE, QUORUM = "SentinelsPresent", "SentinelsAgree", "Quorum"
 
 @dataclass(frozen=True)
 class SentinelReport:
-    """What an observation means. `ready` exactly when `plan` says Done; then all conditions are True.
+    """The health of Sentinel monitoring.
 
-    `primary` is the member that the Sentinels and the servers call the primary, None while that isn't sure.
+    Attributes:
+        ready: Whether `plan` returns `Done`, in which case all conditions are True.
+        primary: The primary according to the Sentinels and the servers; None while that is uncertain.
+        conditions: `SentinelsPresent`, `SentinelsAgree` and `Quorum`.
     """
 
     ready: bool
@@ -28,17 +31,17 @@ class SentinelReport:
     conditions: tuple[Condition, ...]
 
     def condition(self, kind: str) -> Condition:
-        """The condition of a type. Raises KeyError for an unknown one."""
+        """Return the condition of type `kind`. Raises KeyError for an unknown type."""
         return {condition.type: condition for condition in self.conditions}[kind]
 
 
 def report(spec: SentinelSpec, view: SentinelsView) -> SentinelReport:
-    """What the observation means. Pure."""
-    k = SentinelState(spec, view)
+    """Derive readiness, the primary and the conditions from an observation. Pure."""
+    state = SentinelState(spec, view)
     return SentinelReport(
         ready=isinstance(plan(spec, view), Done),
-        primary=k.live.member if k.live else None,
-        conditions=(_present(k), _agree(k), _quorum(k)),
+        primary=state.live.member if state.live else None,
+        conditions=(_present(state), _agree(state), _quorum(state)),
     )
 
 
@@ -60,16 +63,16 @@ def _agree(k: SentinelState) -> Condition:
     reasons: list[tuple[str, Iterable[str]]] = [
         ("OtherPrimary", [f"{m} monitors {k.watching[m].address}, not {k.live.member}" for m in k.astray]),
         ("NotMonitoring", [f"{m} doesn't monitor {k.spec.name}" for m in k.unaware]),
-        ("OtherParameters", [f"{m} has other parameters" for m in k.agreeing if not _is_as_declared(k, m)]),
+        ("OtherParameters", [f"{m} has other parameters" for m in k.agreeing if not _matches_spec(k, m)]),
         ("NotAllKnown", [f"{m} doesn't know {', '.join(lacking)}" for m in k.agreeing if (lacking := k.lacks(m))]),
         ("StaleEntries", [f"{m} remembers {', '.join(s)}" for m in k.agreeing if (s := stale_at(k, k.declared[m]))]),
         ("PrimaryDown", [f"{m} doesn't reach {k.live.member}" for m in k.agreeing if not k.watching[m].is_calm]),
-        ("ReplicaRefuses", [f"{m} is refused by {who}" for m in k.agreeing for who in k.refused_by(m)]),
-        ("OtherServer", [f"{m} asks another server than {who}" for m in k.watching for who in k.mistaken_by(m)]),
+        ("ReplicaRefuses", [f"{m} is refused by {server}" for m in k.agreeing for server in k.refused_by(m)]),
+        ("OtherServer", [f"{m} asks another server than {server}" for m in k.watching for server in k.mistaken_by(m)]),
         ("StillLearning", [f"{m} has an older configuration" for m in k.agreeing if _is_behind(k, m)]),
     ]
-    for reason, told in reasons:
-        if texts := list(told):
+    for reason, messages in reasons:
+        if texts := list(messages):
             return Condition(AGREE, Status.FALSE, reason, few(texts))
     return _unless_missing(k, AGREE, "AllAgree")
 
@@ -85,17 +88,17 @@ def _quorum(k: SentinelState) -> Condition:
     return Condition(QUORUM, Status.TRUE, "Reachable")
 
 
-def _is_as_declared(k: SentinelState, member: Member) -> bool:
-    monitored = next(told for watching, told in k.watching.items() if watching == member)
+def _matches_spec(k: SentinelState, member: Member) -> bool:
+    monitored = next(entry for watching, entry in k.watching.items() if watching == member)
     return monitored.parameters == k.spec.parameters and monitored.quorum == k.spec.quorum
 
 
 def _is_behind(k: SentinelState, member: Member) -> bool:
-    return next(told for watching, told in k.watching.items() if watching == member).config_epoch != k.newest_epoch
+    return next(entry for watching, entry in k.watching.items() if watching == member).config_epoch != k.newest_epoch
 
 
 def _unless_missing(k: SentinelState, kind: str, reason: str) -> Condition:
-    """True of all declared Sentinels; of those that didn't answer it isn't known."""
+    """Return a True condition if every desired Sentinel answered, and an Unknown one otherwise."""
     missing = [str(member) for member in k.spec.declared if member not in k.declared]
     if not missing:
         return Condition(kind, Status.TRUE, reason)

@@ -1,4 +1,7 @@
-"""The spec of Sentinel monitoring, the ACL rules that it needs, and the records of an observation."""
+"""The spec of Sentinel monitoring, the ACL rules that it needs, and the records of an observation.
+
+Agents import this module at startup, so it must not import anything slow (ADR 0011).
+"""
 
 from __future__ import annotations
 
@@ -11,61 +14,64 @@ from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Whom a Sentinel names. Imports nothing: agents need it early (ADR 0011).
+# The primary that a Sentinel reports.
 
 PROMOTED = ("reconf_slaves", "update_config")
-"""The states of a failover in which another server is the primary already."""
+"""The `failover-state` values in which the replica has already been promoted."""
 
 
 def named_by(told: Mapping[str, str], replicas: Sequence[Mapping[str, str]]) -> Mapping[str, str]:
-    """The primary, out of what a Sentinel tells of a name and of its replicas.
+    """Return the primary's entry, given the replies to `SENTINEL MASTER` (`told`) and `SENTINEL REPLICAS`.
 
-    Who leads a failover goes on listing the former primary, with the epoch of the new one, until all others follow
-    that. To clients and to other Sentinels it names the new one, and so does this.
+    The leader of a failover keeps listing the old primary, with the new epoch, until all replicas are reconfigured. It
+    already gives the promoted replica to clients and other Sentinels, and so does this function.
     """
     state = told.get("failover-state", "")
-    promoted = (one for one in replicas if state in PROMOTED and "promoted" in one["flags"].split(","))
+    promoted = (replica for replica in replicas if state in PROMOTED and "promoted" in replica["flags"].split(","))
     return next(promoted, told)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Sentinels that ask in the wrong place, and stay there. Imports nothing: agents need it early (ADR 0011).
+# Detection of Sentinel connections that are broken and do not recover by themselves.
 
-#: Pings go out every second: who was silent for longer doesn't answer.
+#: Sentinels send `PING` every second, so a peer with no reply for longer than this is not responding.
 REFUSAL_SILENT_MS = 2_500
-#: How far the times that a Sentinel and a server tell may be apart.
+#: Tolerance, in seconds, when comparing a time reported by a Sentinel with one reported by a server.
 APART_S = 2.0
 
 
 def is_refused(told: Mapping[str, str]) -> bool:
-    """Whether a Sentinel is answered with errors alone where it takes a server, or another Sentinel, to be.
+    """Return whether the server or Sentinel in the entry `told` answers this Sentinel only with errors.
 
-    It signed in there before it was let in, or at whoever had the name's address for a moment. It goes on asking there,
-    for ever: by itself it connects anew only to who is silent.
+    The Sentinel authenticated before its credentials were valid there, or connected to another Pod that briefly had the
+    address. It never recovers, because it reconnects only to a peer that stops responding.
     """
     down = "s_down" in told["flags"].split(",")
     return down and int(told["last-ping-reply"]) <= REFUSAL_SILENT_MS < int(told["last-ok-ping-reply"])
 
 
 def asks_another(run_id: str, told_ms: int, own_run_id: str, uptime_s: int) -> bool:
-    """Whether a Sentinel asks another server where it takes this one to be: what it was told last, `told_ms` ago, is of
-    another run, and this one runs for longer.
+    """Return whether a Sentinel's connection for a server leads to a different server.
 
-    It came to whoever had the name's address for a moment, and is let in there too: another server of the instance, or
-    one of another instance that the same Sentinels watch. Nobody is silent, so it stays.
+    That is the case if the `run_id` that it received `told_ms` milliseconds ago differs from the server's `own_run_id`,
+    although the server has been up for longer (`uptime_s`).
+
+    The Sentinel connected to a Pod that briefly had the address and accepts the same credentials: another member, or a
+    server of another instance that shares the Sentinels. That Pod keeps responding, so the Sentinel never reconnects.
     """
     return run_id not in ("", own_run_id) and told_ms / 1000 + APART_S < uptime_s
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Who signs in where Sentinels are, and what each may do there. Tested by real failovers on every line.
+# Users and ACL rules. They are tested with real failovers on every supported minor version.
 #
-# A set of Sentinels has one Secret with two passwords. With the one under `OPERATOR_KEY` agents and `up` sign in at
-# the Sentinels as `OPERATOR`, and the Sentinels at one another and at the servers as `SENTINEL`. The one under
-# `CLIENTS_KEY` is for clients, who sign in at the Sentinels as the default user and may only ask where the primary is.
+# A set of Sentinels has one Secret with two passwords. With the password under `OPERATOR_KEY`, agents and `pulumi up`
+# authenticate to the Sentinels as `OPERATOR`, and the Sentinels authenticate to each other and to the servers as
+# `SENTINEL`. With the password under `CLIENTS_KEY`, clients authenticate to the Sentinels as the default user, which is
+# read-only.
 
 OPERATOR, SENTINEL = "_operator", "_sentinel"
-"""The users of our own; clients are the default user."""
+"""The internal ACL users. Clients use the default user."""
 OPERATOR_KEY, CLIENTS_KEY = "operator", "password"
 """The keys of the Secret."""
 
@@ -85,13 +91,13 @@ SENTINELS_AT_SERVERS: tuple[str, ...] = (
     "+client|kill",
     "+client|setname",
     "+script|kill",
-    # A coordinated failover is made of these. Sentinels do that since 9.0, also to servers that are older (which know
-    # these commands): without the rights every one is given up.
+    # Since 9.0, Sentinels use these commands for a coordinated failover, also on older servers, which support them.
+    # Without the permissions, every such failover is aborted.
     "+failover",
     "+client|pause",
     "+client|unpause",
 )
-"""The words of an ACL rule: commands and the one channel, no keys.
+"""The ACL rules of `SENTINEL` on the servers: these commands and one channel, but no keys.
 
 Source: https://valkey.io/topics/sentinel/, "Sentinel and Valkey authentication", and `sentinel.conf`.
 """
@@ -106,7 +112,7 @@ SENTINELS_AT_SENTINELS: tuple[str, ...] = (
     "+sentinel|is-master-down-by-addr",
     "+sentinel|is-primary-down-by-addr",
 )
-"""What Sentinels ask of one another: whether it lives, whether it calls the primary down too, and for its vote."""
+"""The ACL rules of `SENTINEL` on other Sentinels: `PING`, hello messages, down checks and votes."""
 
 CLIENTS_AT_SENTINELS: tuple[str, ...] = (
     "allchannels",
@@ -119,7 +125,7 @@ CLIENTS_AT_SENTINELS: tuple[str, ...] = (
     "+client|setname",
     "+client|setinfo",
     "+client|getname",
-    # valkey-go and rueidis cache on every connection, and give one up that doesn't let them.
+    # valkey-go and rueidis enable client-side caching on every connection, and close it if that is denied.
     "+client|tracking",
     "+command",
     "+subscribe",
@@ -138,7 +144,7 @@ CLIENTS_AT_SENTINELS: tuple[str, ...] = (
     "+sentinel|ckquorum",
     "+sentinel|myid",
 )
-"""What clients do there: ask, and hear of what happens. They can change nothing."""
+"""The ACL rules of clients on the Sentinels: queries and event subscriptions, but no changes."""
 
 SENTINEL_COMMANDS_NEEDED: tuple[str, ...] = (
     "info",
@@ -154,46 +160,51 @@ SENTINEL_COMMANDS_NEEDED: tuple[str, ...] = (
     "sentinel|sentinels",
     "sentinel|set",
 )
-"""The rights that the operating user needs at the Sentinels, and no more."""
+"""The minimal set of commands that `OPERATOR` needs on the Sentinels."""
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What is declared of a set of Sentinels, for one monitored name.
+# The desired state of one monitored name on a set of Sentinels.
 
 SENTINEL_PORT = 26379
 DEFAULT_PRIORITY = 100
-"""The servers' own default for `replica-priority`."""
+"""Valkey's default `replica-priority`."""
 
 CRASH_AT_HANDOVER = frozenset({"9.1.0"})
-"""Releases whose Sentinels may crash at `SENTINEL FAILOVER … COORDINATED`, which isn't used there.
+"""Releases whose Sentinels may crash on `SENTINEL FAILOVER … COORDINATED`, so that it is not used with them.
 
 Source: https://github.com/valkey-io/valkey/issues/4066
 """
 
-# What Sentinel itself takes is wider; RESET reads its argument as a pattern, so nothing that could be one.
+# Stricter than Sentinel requires: `SENTINEL RESET` treats its argument as a glob pattern, so exclude those characters.
 _NAME = re.compile(r"[A-Za-z0-9._-]{1,200}")
 _ID = re.compile(r"[0-9a-f]{40}")
 
 
 @dataclass(frozen=True, order=True)
 class Sentinel(Member):
-    """One of the Sentinels, by its ordinal. No member of the dataset, though asked over the same kind of links."""
+    """A Sentinel, identified by its ordinal.
+
+    It is not a member of the replication group, but extends `Member` so that it can use the same connection pools.
+    """
 
     def __str__(self) -> str:
         return f"sentinel-{self.ordinal}"
 
 
 def sentinel(ordinal: int) -> Sentinel:
-    """The Sentinel with an ordinal."""
+    """Return the Sentinel with this ordinal."""
     return Sentinel(0, ordinal)
 
 
 @dataclass(frozen=True)
 class Parameters:
-    """How Sentinels watch and fail over: Sentinel's own settings of these names, times in milliseconds.
+    """The Sentinel settings of a monitored name.
 
-    `down_after_ms`: how long a server is silent until a Sentinel calls it down. `failover_timeout_ms`: how long the
-    parts of a failover may take. `parallel_syncs`: how many replicas turn to a new primary at a time.
+    Attributes:
+        down_after_ms: Milliseconds without a valid reply before a Sentinel flags a server as down.
+        failover_timeout_ms: Timeout of the stages of a failover, in milliseconds.
+        parallel_syncs: The number of replicas that are pointed at a new primary at the same time.
     """
 
     down_after_ms: int = 5_000
@@ -203,23 +214,27 @@ class Parameters:
 
 @dataclass(frozen=True)
 class SentinelSpec:
-    """The declared state of one monitored name at a set of Sentinels.
+    """The desired state of one monitored name on a set of Sentinels.
 
-    `name` is the monitored name: unique among all that share the Sentinels and among all Sentinels that could meet.
-    `servers` are the declared members of the dataset and their names. `primary` is the one of them that is the primary
-    as far as the caller knows; it counts only where neither the Sentinels nor the servers say more.
+    Attributes:
+        name: The monitored name. It must be unique among all instances that share these Sentinels, and among all
+            Sentinels that could discover each other.
+        servers: The members of the replication group and their DNS addresses.
+        sentinels: The number of Sentinels. Their ordinals start at 0.
+        quorum: How many Sentinels must flag the primary as down. At least a majority, unless `any_quorum` is set.
+        primary: The primary as far as the caller knows. Used only if the Sentinels and servers do not determine one.
+        parameters: The Sentinel settings.
+        user: The user as which the Sentinels authenticate to the servers; None for the default user.
+        authenticated: Whether that user has a password. The password goes to the executor and is never in a spec.
+        any_quorum: Whether a quorum below a majority is allowed.
+        ids: The fixed Sentinel IDs, by ordinal. The Sentinels' config files set them; the planner only verifies them.
+        leaving: The Sentinels that still exist but are being scaled in.
+        wanted: The member that should be the primary; None leaves the role where it is.
+        priorities: The members' `replica-priority` values that differ from the default.
+        handover_timeout_ms: Milliseconds for which `FAILOVER TO` may pause writes before the old primary resumes.
 
-    `sentinels` is how many Sentinels there are, with the ordinals from 0; `leaving` those that exist and aren't
-    declared any more. `quorum` is how many of them have to call the primary down; less than a majority is refused
-    unless `any_quorum`. `ids` are the fixed ids of Sentinels, by ordinal; those are verified here, and given in their
-    files.
-
-    `user` is whom the Sentinels sign in at the servers as (None: the default user); `authenticated` says that there is
-    a password, which is handed over when steps are carried out and is no part of any declaration.
-
-    `wanted` is the member that is to have the primary's role; None leaves it wherever it is. `priorities` are the
-    members' declared `replica-priority` values where they aren't the default. `handover_timeout_ms` is how long a
-    planned handover may keep writes waiting before the primary goes on instead.
+    Raises:
+        ValueError: A field is out of range or inconsistent with another.
     """
 
     name: str
@@ -262,45 +277,51 @@ class SentinelSpec:
 
     @cached_property
     def declared(self) -> tuple[Sentinel, ...]:
-        """Every declared Sentinel, by ordinal."""
+        """Return the desired Sentinels, ordered by ordinal."""
         return tuple(sentinel(ordinal) for ordinal in range(self.sentinels))
 
     @cached_property
     def everybody(self) -> tuple[Sentinel, ...]:
-        """The declared Sentinels, and those that are leaving."""
+        """Return the desired Sentinels, followed by those that are being scaled in."""
         return self.declared + self.leaving
 
     def priority(self, member: Member) -> int:
-        """A member's declared `replica-priority`."""
+        """Return a member's desired `replica-priority`."""
         return self.priorities.get(member, DEFAULT_PRIORITY)
 
     def is_at(self, address: Address, member: Member, endpoint: Endpoint | None = None) -> bool:
-        """Whether an address is a member's: by its declared name, or by the address that its Pod has now."""
+        """Return whether `address` is the member's DNS address, or the current IP address in `endpoint`."""
         if self.servers[member].is_same(address):
             return True
         return endpoint is not None and Address(endpoint.address, endpoint.port).is_same(address)
 
 
 def majority(count: int) -> int:
-    """The smallest number that is more than half."""
+    """Return the smallest number that is more than half of `count`."""
     return count // 2 + 1
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What was seen: one record per declared Sentinel and per declared server, as each told it itself.
+# The observed state: one record for each Sentinel and each server, as reported by that process.
 
 SILENT_MS = 2_500
 
 
 @dataclass(frozen=True)
 class Monitored:
-    """What a Sentinel monitors under the name. `address` is whom it names as the primary.
+    """A Sentinel's view of the monitored primary, from `SENTINEL MASTER`.
 
-    `down`: it, or with the others (`agreed_down`), calls the primary down. `linked`: its links to the primary stand,
-    though they may be new and refused in a moment. `answered_ms` ago the primary last answered well to its ping, which
-    it sends every second. `run_id` is what the primary told `told_ms` ago, "" where it hasn't told it yet.
-    `failing_over` means that it leads a failover now, whose state it calls `failover_state` ("" otherwise).
-    `config_epoch` tells which of two Sentinels with different primaries knows the newer one.
+    Attributes:
+        address: The primary that the Sentinel reports.
+        config_epoch: If two Sentinels report different primaries, the higher epoch is newer.
+        down: Whether the primary is flagged `s_down`.
+        agreed_down: Whether the primary is flagged `o_down`.
+        linked: Whether the connections to the primary are open. They may be new and about to be rejected.
+        answered_ms: Milliseconds since the last valid reply to `PING`, which is sent every second.
+        failing_over: Whether this Sentinel is leading a failover.
+        failover_state: The `failover-state` of that failover, or "".
+        run_id: The run ID from the primary's last `INFO` reply; "" before the first.
+        told_ms: The age of that reply, in milliseconds.
     """
 
     address: Address
@@ -318,21 +339,26 @@ class Monitored:
 
     @property
     def is_reached(self) -> bool:
-        """Whether the Sentinel reaches the primary, and is let in there."""
+        """Return whether the Sentinel is connected to the primary and gets valid replies."""
         return self.linked and not self.down and self.answered_ms <= SILENT_MS
 
     @property
     def is_calm(self) -> bool:
-        """Whether the Sentinel sees nothing wrong with the primary."""
+        """Return whether the Sentinel reaches the primary, and sees neither `o_down` nor a failover."""
         return self.is_reached and not (self.agreed_down or self.failing_over)
 
 
 @dataclass(frozen=True)
 class KnownReplica:
-    """A replica as a Sentinel knows it, from what it told it up to 10 s ago. Ages and times in milliseconds.
+    """A Sentinel's view of a replica, from `SENTINEL REPLICAS`. It is based on an `INFO` reply up to 10 s old.
 
-    `down`: it doesn't answer that Sentinel, `linked`: the links to it stand. `refuses`: see `refusal.is_refused`.
-    `link_down_ms` is for how long it has had no link to its primary (0: it has one).
+    Attributes:
+        down: Whether the replica is flagged as down.
+        linked: Whether the Sentinel's connections to it are open.
+        refuses: Whether it answers only with errors; see `is_refused`.
+        answered_ms: Milliseconds since its last valid reply to `PING`.
+        told_ms: Milliseconds since its last `INFO` reply.
+        link_down_ms: Milliseconds for which its link to the primary has been down; 0 if it is up.
     """
 
     address: Address
@@ -349,10 +375,12 @@ class KnownReplica:
 
 @dataclass(frozen=True)
 class KnownSentinel:
-    """Another Sentinel as one knows it. `heard_ms` since it was last heard to say what it monitors, in milliseconds.
+    """A Sentinel's view of another Sentinel, from `SENTINEL SENTINELS`.
 
-    `linked`: the link to it stands, so that it can be asked for its vote; it comes some time after it is known.
-    `refuses`: see `refusal.is_refused`; no vote comes from there.
+    Attributes:
+        linked: Whether the connection that carries vote requests is open. It opens some time after discovery.
+        refuses: Whether the other Sentinel answers only with errors and so cannot vote; see `is_refused`.
+        heard_ms: Milliseconds since its last hello message.
     """
 
     sentinel_id: str
@@ -365,11 +393,14 @@ class KnownSentinel:
 
 @dataclass(frozen=True)
 class SentinelView:
-    """One Sentinel, told by itself: `monitored` is None when it doesn't know the name.
+    """The observed state of one Sentinel.
 
-    `reaches_quorum` is its answer to `SENTINEL CKQUORUM`, `quorum_told` its words. `in_tilt`: its clock or its process
-    stood still, and it doesn't act for half a minute. `asks_every_ms`: how often it asks servers what they are; None
-    where it doesn't tell.
+    Attributes:
+        monitored: Its view of the primary; None if it does not monitor the name.
+        reaches_quorum: Whether `SENTINEL CKQUORUM` succeeded.
+        quorum_told: The error text of `SENTINEL CKQUORUM`, or "".
+        in_tilt: Whether it is in TILT mode, and takes no action for 30 s after a clock jump or a stall.
+        asks_every_ms: Its `INFO-PERIOD`, the milliseconds between `INFO` requests to servers; None if unknown.
     """
 
     endpoint: Endpoint
@@ -385,27 +416,32 @@ class SentinelView:
 
     @property
     def member(self) -> Member:
-        """Which Sentinel it is."""
+        """Return the Sentinel that this view describes."""
         return self.endpoint.member
 
     @property
     def knows_servers(self) -> bool:
-        """Whether it has ever heard of a server what that is: the primary lets it in, or has told it its replicas."""
+        """Return whether the Sentinel reaches the primary or has already discovered replicas."""
         return self.monitored is not None and (self.monitored.is_reached or bool(self.replicas))
 
     @property
     def coordinates(self) -> bool:
-        """Whether its `SENTINEL FAILOVER … COORDINATED` can be used: since 9.0, but where it crashes the Sentinel."""
+        """Return whether `SENTINEL FAILOVER … COORDINATED` is usable: 9.0 or later, except `CRASH_AT_HANDOVER`."""
         return int(self.version.partition(".")[0] or 0) >= 9 and self.version not in CRASH_AT_HANDOVER
 
 
 @dataclass(frozen=True)
 class ServerView:
-    """One server of the dataset, told by itself.
+    """The observed state of one server of the replication group.
 
-    `primary` and `link` are a replica's, `followers` are the replicas that a primary counts, by the addresses that they
-    gave it. `failing_over`: it is handing its role over at this moment. `priority` is its live `replica-priority`.
-    `run_id` is new at every start, `uptime_s` ago.
+    Attributes:
+        priority: Its current `replica-priority`.
+        primary: For a replica, the address of its primary.
+        link: For a replica, the state of its replication link.
+        followers: Its connected replicas, by the addresses that they announce.
+        failing_over: Whether a `FAILOVER` is in progress.
+        run_id: The ID of the process, which changes at every start.
+        uptime_s: Seconds since that start.
     """
 
     endpoint: Endpoint
@@ -422,7 +458,7 @@ class ServerView:
 
     @property
     def member(self) -> Member:
-        """The place in the dataset that this server has."""
+        """Return the member that this view describes."""
         return self.endpoint.member
 
 
@@ -432,14 +468,14 @@ ServerOutcome = ServerView | Unreachable | Absent
 
 @dataclass(frozen=True)
 class SentinelsView:
-    """One observation: an outcome for every Sentinel, declared or leaving, and for every declared server."""
+    """One observation: an outcome for every desired or leaving Sentinel, and for every server in the spec."""
 
     outcomes: Mapping[Member, SentinelOutcome]
     servers: Mapping[Member, ServerOutcome]
 
     @cached_property
     def sentinels(self) -> Mapping[Sentinel, SentinelView]:
-        """The Sentinels that answered."""
+        """Return the Sentinels that answered."""
         return {
             member: outcome
             for member, outcome in self.outcomes.items()
@@ -448,5 +484,5 @@ class SentinelsView:
 
     @cached_property
     def nodes(self) -> Mapping[Member, ServerView]:
-        """The servers that answered."""
+        """Return the servers that answered."""
         return {member: outcome for member, outcome in self.servers.items() if isinstance(outcome, ServerView)}

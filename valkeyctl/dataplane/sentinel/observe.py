@@ -30,10 +30,10 @@ if TYPE_CHECKING:
     from valkeyctl.dataplane.client import Command
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The words of the wire, of Sentinels and of what they watch, read into our records. Nowhere else are they known.
+# Commands to Sentinels and servers, and parsing of their replies.
 #
-# Formats: https://valkey.io/topics/sentinel/, /commands/info/. Whatever can't be read raises ValueError, KeyError or
-# IndexError, for the caller to turn into NotUnderstood.
+# Formats: https://valkey.io/topics/sentinel/, /commands/info/. A malformed reply raises ValueError, KeyError or
+# IndexError, which the caller converts to NotUnderstood.
 
 SERVER_QUESTIONS: tuple[Command, ...] = (
     ("INFO", "server", "replication", "persistence"),
@@ -46,7 +46,7 @@ _ID_LENGTH = 40
 
 
 def questions(name: str) -> tuple[Command, ...]:
-    """What a Sentinel is asked about a name."""
+    """Return the commands that observe one monitored name on a Sentinel. The parsers depend on their order."""
     return (
         ("INFO", "server", "sentinel"),
         ("SENTINEL", "MYID"),
@@ -59,7 +59,7 @@ def questions(name: str) -> tuple[Command, ...]:
 
 
 def ask_servers_every(period_ms: int) -> Command:
-    """How often a Sentinel is to ask its servers what they are, until it starts anew."""
+    """Return the command that sets a Sentinel's `INFO` interval, in milliseconds, until it restarts."""
     return ("SENTINEL", "DEBUG", "INFO-PERIOD", period_ms)
 
 
@@ -67,31 +67,29 @@ NAMES: Command = ("INFO", "sentinel")
 
 
 def quorum_question(name: str) -> Command:
-    """Whether enough Sentinels can be reached to fail the name over."""
+    """Return the command that checks whether enough Sentinels are reachable to fail `name` over."""
     return ("SENTINEL", "CKQUORUM", name)
 
 
 def names(told: object) -> Mapping[str, tuple[bool, int]]:
-    """The names that a Sentinel monitors, by its answer to `NAMES`: whether it sees the primary up, and how many
-    Sentinels monitor it, as far as it knows.
-    """
+    """Parse the reply to `NAMES`: for each monitored name, whether its primary is up, and its number of Sentinels."""
     lines = (value for key, value in fields(_text(told)).items() if key.startswith("master") and "name=" in value)
     entries = [dict(pair.split("=", 1) for pair in line.split(",") if "=" in pair) for line in lines]
     return {entry["name"]: (entry.get("status") == "ok", int(entry["sentinels"])) for entry in entries}
 
 
 def may_be_refused(index: int, told: str) -> bool:
-    """Whether the refusal of the question of that index is an answer: a name that it doesn't know, or no quorum."""
+    """Return whether the error `told` is a valid reply to `questions()[index]`: an unknown name, or no quorum."""
     return 2 <= index <= 5 and (_UNKNOWN_NAME in told or (index == 5 and _NO_QUORUM in told))
 
 
 def sentinel_view(endpoint: Endpoint, replies: Sequence[object], refusals: Mapping[int, str]) -> SentinelView:
-    """One Sentinel's view out of its answers to `questions`; `refusals` are the texts of those that it refused."""
+    """Parse a Sentinel's replies to `questions`. `refusals` holds the text of each error reply, by index."""
     info = fields(_text(replies[0]))
     own_id = _text(replies[1])
     if len(own_id) != _ID_LENGTH:
         raise ValueError("a Sentinel's id has 40 digits")
-    told = SentinelView(
+    base = SentinelView(
         endpoint=endpoint,
         sentinel_id=own_id,
         version=info.get("valkey_version") or info["redis_version"],
@@ -99,24 +97,24 @@ def sentinel_view(endpoint: Endpoint, replies: Sequence[object], refusals: Mappi
         asks_every_ms=int(_pairs(replies[6])["INFO-PERIOD"]),
     )
     if 2 in refusals:
-        return told
+        return base
     replicas = _entries(replies[3])
     return SentinelView(
         endpoint=endpoint,
         sentinel_id=own_id,
-        version=told.version,
-        in_tilt=told.in_tilt,
+        version=base.version,
+        in_tilt=base.in_tilt,
         monitored=_monitored(_pairs(replies[2]), replicas),
         replicas=tuple(_replica(entry) for entry in replicas),
-        others=tuple(_other(entry) for entry in _entries(replies[4])),
+        others=tuple(_other_sentinel(entry) for entry in _entries(replies[4])),
         reaches_quorum=5 not in refusals,
         quorum_told=refusals.get(5, "").partition(_NO_QUORUM)[2].strip(),
-        asks_every_ms=told.asks_every_ms,
+        asks_every_ms=base.asks_every_ms,
     )
 
 
 def server_view(endpoint: Endpoint, replies: Sequence[object]) -> ServerView | None:
-    """One server's view out of its answers to SERVER_QUESTIONS; None for one that still reads its dataset."""
+    """Parse a server's replies to `SERVER_QUESTIONS`; return None if it is still loading its data."""
     info = fields(_text(replies[0]))
     if info["loading"] != "0" or info.get("async_loading", "0") != "0":
         return None
@@ -137,13 +135,13 @@ def server_view(endpoint: Endpoint, replies: Sequence[object]) -> ServerView | N
 
 
 def fields(text: str) -> dict[str, str]:
-    """Read the `name:value` lines of INFO."""
+    """Parse the `name:value` lines of an `INFO` reply."""
     pairs = (line.partition(":") for line in text.splitlines() if line and not line.startswith("#"))
     return {name: value.strip() for name, colon, value in pairs if colon}
 
 
 def set_parameters(parameters: Parameters) -> Mapping[str, int]:
-    """The options of SENTINEL SET, with their values."""
+    """Return the `SENTINEL SET` options and values for `parameters`."""
     return {
         "down-after-milliseconds": parameters.down_after_ms,
         "failover-timeout": parameters.failover_timeout_ms,
@@ -187,7 +185,7 @@ def _replica(told: Mapping[str, str]) -> KnownReplica:
     )
 
 
-def _other(told: Mapping[str, str]) -> KnownSentinel:
+def _other_sentinel(told: Mapping[str, str]) -> KnownSentinel:
     flags = set(told["flags"].split(","))
     return KnownSentinel(
         sentinel_id=told["runid"],
@@ -216,15 +214,15 @@ def _is_follower(name: str) -> bool:
 
 
 def _follower(text: str) -> Address:
-    """Read `ip=…,port=…,state=…,…`."""
+    """Parse a replica's address from an `INFO` value of the form `ip=…,port=…,state=…,…`."""
     parts = (part.partition("=") for part in text.split(","))
-    told = {name: value for name, _, value in parts}
-    return Address(told["ip"], int(told["port"]))
+    values = {name: value for name, _, value in parts}
+    return Address(values["ip"], int(values["port"]))
 
 
 def _entries(reply: object) -> list[Mapping[str, str]]:
     if not isinstance(reply, list):
-        raise ValueError("an answer of another kind")  # noqa: TRY004  (nonsense from outside is a value)
+        raise ValueError("an answer of another kind")  # noqa: TRY004  (malformed input is a ValueError)
     return [_pairs(entry) for entry in cast("list[object]", reply)]
 
 
@@ -240,7 +238,7 @@ def _text(part: object) -> str:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Ask every Sentinel what it monitors, and every server what it is, all at once.
+# Parallel observation of all Sentinels and servers.
 
 Seen = TypeVar("Seen")
 
@@ -255,10 +253,11 @@ def observe(
     timeout_s: float = TIMEOUT_S,
     max_parallel: int = MAX_PARALLEL,
 ) -> SentinelsView:
-    """What every Sentinel, declared or leaving, and every declared server says now. Only reads.
+    """Observe every desired or leaving Sentinel and every server in the spec. Read-only.
 
-    Who has no endpoint is Absent, who doesn't answer within `timeout_s`, or answers with an error, is Unreachable with
-    the reason; neither raises. Servers and Sentinels are signed in to by dialers of their own.
+    One without an endpoint is `Absent`. One that returns an error, or does not answer within `timeout_s` seconds, is
+    `Unreachable` with the reason. Neither case raises. Sentinels and servers have separate dialers because they use
+    different credentials.
     """
     with (
         ConnectionPool(sentinel_dialer, timeout_s=timeout_s, max_parallel=max_parallel) as to_sentinels,
@@ -273,8 +272,8 @@ def observe(
 def sentinels_over(
     links: ConnectionPool, spec: SentinelSpec, endpoints: Mapping[Member, Endpoint]
 ) -> Mapping[Member, SentinelOutcome]:
-    """Ask the Sentinels, over connections that stay open: one round trip each."""
-    asked: dict[Member, Endpoint] = {member: endpoints[member] for member in spec.everybody if member in endpoints}
+    """Observe the Sentinels over pooled connections, with one round trip each."""
+    targets: dict[Member, Endpoint] = {member: endpoints[member] for member in spec.everybody if member in endpoints}
 
     def talk(session: Session) -> SentinelOutcome:
         refusals: dict[int, str] = {}
@@ -284,27 +283,27 @@ def sentinels_over(
                 if not (isinstance(reply, errors.ErrorReply) and may_be_refused(index, reply.what)):
                     raise reply
                 refusals[index] = reply.what
-        return _understood(session, lambda: sentinel_view(session.endpoint, replies, refusals))
+        return _parse_or_raise(session, lambda: sentinel_view(session.endpoint, replies, refusals))
 
-    told = links.each(asked, talk)
-    return {member: outcome_of(member, asked, told) for member in spec.everybody}
+    results = links.each(targets, talk)
+    return {member: outcome_of(member, targets, results) for member in spec.everybody}
 
 
 def servers_over(
     links: ConnectionPool, spec: SentinelSpec, endpoints: Mapping[Member, Endpoint]
 ) -> Mapping[Member, ServerOutcome]:
-    """Ask the servers, over connections that stay open: one round trip each."""
-    asked = {member: endpoints[member] for member in spec.servers if member in endpoints}
+    """Observe the servers over pooled connections, with one round trip each."""
+    targets = {member: endpoints[member] for member in spec.servers if member in endpoints}
 
     def talk(session: Session) -> ServerOutcome:
         replies = _without_errors(session.ask(SERVER_QUESTIONS))
-        seen = _understood(session, lambda: server_view(session.endpoint, replies))
-        if seen is None:
+        view = _parse_or_raise(session, lambda: server_view(session.endpoint, replies))
+        if view is None:
             return still_loading(session.endpoint)
-        return seen
+        return view
 
-    told = links.each(asked, talk)
-    return {member: outcome_of(member, asked, told) for member in spec.servers}
+    results = links.each(targets, talk)
+    return {member: outcome_of(member, targets, results) for member in spec.servers}
 
 
 def _without_errors(replies: Sequence[Reply]) -> Sequence[Reply]:
@@ -314,7 +313,7 @@ def _without_errors(replies: Sequence[Reply]) -> Sequence[Reply]:
     return replies
 
 
-def _understood(session: Session, read: Callable[[], Seen]) -> Seen:
+def _parse_or_raise(session: Session, read: Callable[[], Seen]) -> Seen:
     try:
         return read()
     except (ValueError, LookupError) as e:

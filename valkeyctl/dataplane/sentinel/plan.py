@@ -1,4 +1,7 @@
-"""The Sentinel planner: `SENTINEL MONITOR`, `SET`, `RESET`, `REMOVE` and switchover. Pure."""
+"""The Sentinel planner: `SENTINEL MONITOR`, `SET`, `RESET`, `REMOVE` and switchover. Pure.
+
+The entry point is `plan`. Each rule reads the `SentinelState` `k` and adds steps, waits or problems to `found`.
+"""
 
 from __future__ import annotations
 
@@ -41,44 +44,45 @@ from valkeyctl.dataplane.steps import Wait
 from valkeyctl.dataplane.view import Absent, Role, Unreachable
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The servers' `replica-priority`: what is declared, except for the moment in which one of them is to be chosen.
+# `replica-priority`: the desired value, except while the Sentinels must select a particular replica.
 #
-# The others are made worse then, never the one better: Sentinels don't learn the priority of a server that is primary
-# already. None is made 0, so that whatever happens meanwhile, there is somebody to fail over to.
+# The other replicas are deprioritized rather than the target preferred, because Sentinels cannot read the priority of a
+# target that is already a primary. No priority is set to 0, so that a real failover remains possible meanwhile.
 #
-# Sentinels learn of it when they next ask the servers, every 10 s; so they ask more often for that moment.
+# Sentinels read priorities with `INFO` every 10 s, so that interval is shortened for the duration.
 #
-# A replica starts with 0, and its agent ends that once it may be promoted: until it has copied the primary that is left
-# alone.
+# A replica starts with priority 0, and its agent raises it when it may be promoted. The planner leaves that 0 alone
+# until the replica is in sync.
 
 USUAL_MS, HURRIED_MS = 10_000, 1000
-"""How often a Sentinel asks a server what it is: by default, and while one of them is to be chosen."""
+"""Milliseconds between a Sentinel's `INFO` requests: by default, and while a particular replica must be selected."""
 
 
 @dataclass(frozen=True)
 class Favour:
-    """Whom Sentinels are to choose, and with which priority they know it."""
+    """The member that the Sentinels should select, and the priority that they have recorded for it."""
 
     member: Member
     priority: int
 
 
 def set_priorities(k: SentinelState, found: Gathered[Action], favour: Favour | None) -> None:
-    """Set what differs. A run that died leaves priorities that only say whom to prefer; this mends them too."""
+    """Set each priority that differs from the required value. This also repairs what an interrupted run left."""
     for server in k.servers.values():
         wanted = k.spec.priority(server.member)
         is_rival = favour is not None and server.role is Role.REPLICA and server.member != favour.member
         if favour is not None and is_rival and 0 < wanted <= favour.priority:
             wanted = favour.priority + 1
-        starts = server.priority == 0 and server.role is Role.REPLICA and not k.is_in_sync(server)
-        if server.priority != wanted and not starts:
+        is_starting = server.priority == 0 and server.role is Role.REPLICA and not k.is_in_sync(server)
+        if server.priority != wanted and not is_starting:
             found.do(SetPriority(server.member, wanted))
 
 
 def set_pace(k: SentinelState, found: Gathered[Action], *, hurry: bool) -> None:
-    """Have the Sentinels that watch ask their servers more often for as long as they have something to learn.
+    """Shorten the Sentinels' `INFO` interval if `hurry` is set, and restore it otherwise.
 
-    Who is about to hand over, or to follow, has learned it. A pace that is none of these two is somebody's own.
+    Nothing changes in a pass that runs a switchover or a `Follow`: the Sentinel already has the priorities. An interval
+    other than `USUAL_MS` or `HURRIED_MS` was set by the user and is left alone.
     """
     if any(isinstance(step, Coordinate | Switchover | Follow) for step in found.actions):
         return
@@ -89,11 +93,11 @@ def set_pace(k: SentinelState, found: Gathered[Action], *, hurry: bool) -> None:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Who is there, who is who, and whether those who are there know each other.
+# Availability, identity and mutual discovery.
 
 
 def await_sentinels(k: SentinelState, found: Gathered[Action]) -> None:
-    """Wait for declared Sentinels that don't answer."""
+    """Wait for the desired Sentinels that have no Pod or do not answer."""
     for member in k.spec.declared:
         outcome = k.view.outcomes[member]
         if isinstance(outcome, Absent):
@@ -103,32 +107,32 @@ def await_sentinels(k: SentinelState, found: Gathered[Action]) -> None:
 
 
 def check_ids(k: SentinelState, found: Gathered[Action]) -> None:
-    """Every Sentinel has the id that is declared for it, and none has another's: two with one id have one vote."""
-    for member, told in k.declared.items():
+    """Report a problem for each Sentinel with a wrong or duplicate ID. Two Sentinels with one ID have one vote."""
+    for member, view in k.declared.items():
         declared = k.spec.ids.get(member.ordinal)
-        if declared is not None and told.sentinel_id != declared:
+        if declared is not None and view.sentinel_id != declared:
             found.refuse(
-                f"{member} has the id {told.sentinel_id} where {declared} is declared",
+                f"{member} has the id {view.sentinel_id} where {declared} is declared",
                 "Restart it with the declared `sentinel myid` in its file.",
                 member,
             )
-    counted = Counter(told.sentinel_id for told in k.declared.values())
-    for member, told in k.declared.items():
-        if counted[told.sentinel_id] > 1:
+    counted = Counter(view.sentinel_id for view in k.declared.values())
+    for member, view in k.declared.items():
+        if counted[view.sentinel_id] > 1:
             found.refuse(
-                f"{member} shares the id {told.sentinel_id} with another Sentinel",
+                f"{member} shares the id {view.sentinel_id} with another Sentinel",
                 "Give each its own `sentinel myid`.",
                 member,
             )
 
 
 def refuse_unknown(k: SentinelState, found: Gathered[Action]) -> None:
-    """It isn't sure who is the primary: a failover comes, or servers are yet to answer, or nobody can tell."""
+    """Handle an uncertain primary: wait for a failover or for missing servers, or report why it is ambiguous."""
     primaries = [server.member for server in k.servers.values() if server.role is Role.PRIMARY]
     missing = [member for member in k.spec.servers if member not in k.servers]
-    for member, told in k.watching.items():
-        if not told.is_calm:
-            found.wait(member, f"it has a primary again ({told.address} is down for it)")
+    for member, monitored in k.watching.items():
+        if not monitored.is_calm:
+            found.wait(member, f"it has a primary again ({monitored.address} is down for it)")
     for member in missing:
         found.wait(member, "it answers, as it may be the primary")
     if not primaries and not missing:
@@ -150,18 +154,18 @@ def refuse_unknown(k: SentinelState, found: Gathered[Action]) -> None:
 
 
 def await_reach(k: SentinelState) -> Sequence[Wait]:
-    """What is left when nothing is to be done any more: a Sentinel that has just started has yet to reach the replicas.
+    """Return a wait for each Sentinel that cannot reach all replicas yet, as just after it has started.
 
-    On a busy machine they may call one down at any time, so this is nothing that differs from what is declared.
+    This is separate from `plan` because it is not drift: on a busy machine, a replica can be flagged down at any time.
     """
     missed = ((member, k.misses(member)) for member in k.agreeing)
-    return [Wait(member, f"it reaches {', '.join(map(str, those))}") for member, those in missed if those]
+    return [Wait(member, f"it reaches {', '.join(map(str, replicas))}") for member, replicas in missed if replicas]
 
 
 def await_acquaintance(k: SentinelState, found: Gathered[Action]) -> None:
-    """The last conditions: the Sentinels know each other and all replicas, and could fail over."""
+    """Wait until the Sentinels know each other and all replicas, and are able to fail over."""
     for member in k.agreeing:
-        told, monitored = k.declared[member], k.watching[member]
+        view, monitored = k.declared[member], k.watching[member]
         lacking = k.lacks(member)
         if lacking:
             found.symptom(member, f"it knows {', '.join(lacking)}")
@@ -169,21 +173,21 @@ def await_acquaintance(k: SentinelState, found: Gathered[Action]) -> None:
             found.symptom(member, "it hears the newest configuration from the others")
         if not monitored.is_calm:
             found.symptom(member, "it reaches the primary")
-        if told.in_tilt:
+        if view.in_tilt:
             found.symptom(member, "it acts again after its clock or its process stood still (TILT)")
-        if not told.reaches_quorum:
-            found.symptom(member, f"a quorum can be reached ({told.quorum_told or 'CKQUORUM refuses'})")
+        if not view.reaches_quorum:
+            found.symptom(member, f"a quorum can be reached ({view.quorum_told or 'CKQUORUM refuses'})")
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Have every Sentinel monitor the one living primary, without disturbing those that do.
+# Make every Sentinel monitor the current primary, without disturbing those that already do.
 #
-# Sentinels mend most of this themselves within seconds: whoever has the newest configuration tells it to the others
-# every 2 s. What is told here is what doesn't come right by that, so most steps have to be called for a while.
+# Sentinels correct most disagreements within seconds, because they broadcast their configuration every 2 s and the
+# newest wins. Most steps here therefore run only after they have been planned continuously for a while (`sure_in_s`).
 
 
 def monitor_primary(k: SentinelState, found: Gathered[Action]) -> None:
-    """Monitor where the name is unknown; and anew, one Sentinel at a time, where another server is monitored."""
+    """Start monitoring where the name is missing, and repoint Sentinels that monitor the wrong server one by one."""
     live = k.live
     if live is None:
         return
@@ -195,10 +199,10 @@ def monitor_primary(k: SentinelState, found: Gathered[Action]) -> None:
         found.do(_monitor(k, Monitor, member, live.member))
     if not k.astray:
         return
-    infectious = tuple(m for m in k.astray if 0 < k.watching[m].config_epoch >= k.newest_epoch)
-    if infectious:
-        # They would turn others round, at the latest those that are told anew; what they monitor is no primary.
-        _drop(k, found, infectious)
+    propagating = tuple(m for m in k.astray if 0 < k.watching[m].config_epoch >= k.newest_epoch)
+    if propagating:
+        # Their epoch is high enough to spread the wrong primary, at least to a Sentinel that was just repointed.
+        _drop(k, found, propagating)
         return
     for member in k.astray:
         found.symptom(member, f"it monitors the primary instead of {k.watching[member].address}")
@@ -207,11 +211,11 @@ def monitor_primary(k: SentinelState, found: Gathered[Action]) -> None:
 
 
 def follow_moved_role(k: SentinelState, found: Gathered[Action]) -> Favour | None:
-    """All Sentinels monitor a server that follows the primary now: its role moved without them.
+    """Update the Sentinels after the primary role moved without them; return the member that they should select.
 
-    They would fail over by themselves only after `down-after` and 20 s more, and perhaps to a third server; so one of
-    them is asked to, as soon as it is sure that it promotes, in its own books, the one that is the primary already.
-    Returns whom they are to prefer.
+    All Sentinels then monitor a server that has become a replica. They would fail over only after
+    `down-after-milliseconds` plus 20 s, and possibly to a third server. One of them is therefore sent
+    `SENTINEL FAILOVER` as soon as it is certain to select the server that is already the primary.
     """
     if k.live is None or not can_follow(k):
         return None
@@ -227,7 +231,7 @@ def follow_moved_role(k: SentinelState, found: Gathered[Action]) -> Favour | Non
 
 
 def can_follow(k: SentinelState) -> bool:
-    """Whether the Sentinels that are astray can come to the primary by a failover of their own."""
+    """Return whether `SENTINEL FAILOVER` can move the Sentinels from the former primary to the current one."""
     if k.live is None or k.agreeing or not k.most_answer or not k.astray:
         return False
     former = {k.member_at(k.watching[member].address) for member in k.astray}
@@ -250,14 +254,14 @@ def _drop(k: SentinelState, found: Gathered[Action], members: tuple[Sentinel, ..
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Parameters, quorum and what to sign in with, at the Sentinels that monitor the primary.
+# Parameters, quorum and credentials.
 
 
 def tune(k: SentinelState, found: Gathered[Action]) -> None:
-    """Set what differs, at all of them at once: none of it disturbs a Sentinel that watches."""
+    """Set the credentials, parameters and quorum that need it, on all Sentinels at once. Monitoring continues."""
     for member, monitored in k.watching.items():
-        lives = any(k.is_at(monitored.address, server) for server in k.servers.values())
-        if lives and k.spec.authenticated and (not monitored.is_reached or k.refused_by(member)):
+        is_running = any(k.is_at(monitored.address, server) for server in k.servers.values())
+        if is_running and k.spec.authenticated and (not monitored.is_reached or k.refused_by(member)):
             found.do(SetAuth(member, k.spec.name, k.spec.user))
         elif k.spec.authenticated and k.mistaken_by(member):
             found.do(Reconnect(member, k.spec.name, k.spec.user))
@@ -273,10 +277,11 @@ def tune(k: SentinelState, found: Gathered[Action]) -> None:
 
 
 def may_set_quorum(k: SentinelState, member: Sentinel) -> bool:
-    """Whether the declared quorum suits the Sentinels that this one knows, whose number may be changing.
+    """Return whether the desired quorum is safe for the number of Sentinels that `member` knows during scaling.
 
-    It isn't raised before they are enough to reach it as surely as the old one, and not lowered below their majority
-    until those that are too many are forgotten; unless the old one can't be reached at all any more.
+    A higher quorum waits until it is at most a majority of the known Sentinels, or all desired ones are known. A lower
+    quorum that is below their majority waits until the surplus Sentinels are forgotten, unless the old quorum can no
+    longer be reached.
     """
     voters, old, new = len(k.declared[member].others) + 1, k.watching[member].quorum, k.spec.quorum
     if new > old:
@@ -285,34 +290,35 @@ def may_set_quorum(k: SentinelState, member: Sentinel) -> bool:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Forget who is gone: Sentinels that are leaving or were replaced, and replicas that no longer exist.
+# Removal of stale entries: Sentinels that are leaving or were replaced, and replicas that no longer exist.
 #
-# Or whom it looks for in the wrong place: it has to forget another Sentinel that refuses it, to find it again.
+# An entry for a Sentinel that answers only with errors is also removed, so that it is rediscovered.
 #
-# A Sentinel forgets by RESET alone, which makes it forget everybody, and undoes a failover that it leads. So it is done
-# at one Sentinel at a time, only while nothing is wrong anywhere; the next has its turn when that one knows all again.
+# Only `SENTINEL RESET` removes entries. It removes all of them and aborts a failover that the Sentinel leads. It
+# therefore runs on one Sentinel at a time and only while everything is healthy. The next reset waits until that
+# Sentinel has rediscovered all its peers.
 
 SILENT_MS = 7_000
-"""A Sentinel says what it monitors every 2 s; who hasn't for so long doesn't monitor the name any more."""
+"""Milliseconds without a hello message, sent every 2 s, after which a Sentinel no longer monitors the name."""
 
 
 def release_leaving(k: SentinelState, found: Gathered[Action]) -> None:
-    """Have the Sentinels that are leaving stop monitoring, once the others can do without them."""
+    """Remove the name from leaving Sentinels once the others are healthy, or if they monitor the wrong server."""
     for member in k.spec.leaving:
-        told = k.view.sentinels.get(member)
-        if told is None or told.monitored is None:
+        view = k.view.sentinels.get(member)
+        if view is None or view.monitored is None:
             continue
-        hindrance = _hindrance(k)
+        blocker = _why_unsafe(k)
         if member in k.misleading:
             found.do(Drop(member, k.spec.name))
-        elif hindrance or found.actions:
-            found.symptom(member, f"it isn't needed any more{f' ({hindrance})' if hindrance else ''}")
+        elif blocker or found.actions:
+            found.symptom(member, f"it isn't needed any more{f' ({blocker})' if blocker else ''}")
         else:
             found.do(Remove(member, k.spec.name))
 
 
 def prune(k: SentinelState, found: Gathered[Action]) -> None:
-    """Have one Sentinel forget those that are gone for good."""
+    """Reset at most one Sentinel that has entries for peers that are permanently gone."""
     stale = {member: names for member in k.agreeing if (names := stale_at(k, k.declared[member]))}
     for member, names in stale.items():
         found.symptom(member, f"it forgets {', '.join(names)}")
@@ -320,23 +326,28 @@ def prune(k: SentinelState, found: Gathered[Action]) -> None:
     if not ready or found.actions:
         return
     for member, names in ready.items():
-        if not _hindrance(k, but=member):
+        if not _why_unsafe(k, but=member):
             found.do(Reset(member, k.spec.name, names))
             return
 
 
 def stale_at(k: SentinelState, told: SentinelView) -> tuple[str, ...]:
-    """Whom a Sentinel remembers that isn't declared, and doesn't follow the primary; and Sentinels that refuse it."""
-    sentinels = [f"Sentinel {other.address}" for other in _strange_sentinels(k, told)]
-    sentinels += [f"Sentinel {other.address}, which refuses it" for other in _refusing(k, told)]
-    return (*sentinels, *(f"replica {replica.address}" for replica in _strange_replicas(k, told)))
+    """Return descriptions of a Sentinel's stale entries.
+
+    These are Sentinels that are not in the spec or that reject it, and replicas that are neither in the spec nor
+    connected to the primary.
+    """
+    sentinels = [f"Sentinel {other.address}" for other in _foreign_sentinels(k, told)]
+    sentinels += [f"Sentinel {other.address}, which refuses it" for other in _rejecting_sentinels(k, told)]
+    return (*sentinels, *(f"replica {replica.address}" for replica in _foreign_replicas(k, told)))
 
 
 def is_gone(k: SentinelState, told: SentinelView) -> bool:
-    """Whether somebody whom it remembers is surely not there: silent, told to stop, or another who refuses it. Others
-    would only be found again.
+    """Return whether a reset would remove at least one stale entry rather than rediscover it.
+
+    That holds for a peer that is silent or no longer monitors the name, and for a Sentinel that rejects this one.
     """
-    if _refusing(k, told):
+    if _rejecting_sentinels(k, told):
         return True
     released = {
         other.sentinel_id
@@ -344,23 +355,23 @@ def is_gone(k: SentinelState, told: SentinelView) -> bool:
         if member in k.spec.leaving and other.monitored is None
     }
     return any(
-        other.heard_ms > SILENT_MS or other.sentinel_id in released for other in _strange_sentinels(k, told)
-    ) or any(replica.down for replica in _strange_replicas(k, told))
+        other.heard_ms > SILENT_MS or other.sentinel_id in released for other in _foreign_sentinels(k, told)
+    ) or any(replica.down for replica in _foreign_replicas(k, told))
 
 
-def _strange_sentinels(k: SentinelState, told: SentinelView) -> list[KnownSentinel]:
+def _foreign_sentinels(k: SentinelState, told: SentinelView) -> list[KnownSentinel]:
     if any(member not in k.declared and member.ordinal not in k.spec.ids for member in k.spec.declared):
-        return []  # the one that doesn't answer may be any of those whose id isn't known
-    ours = {other.sentinel_id for other in k.declared.values()} | set(k.spec.ids.values())
-    return [other for other in told.others if other.sentinel_id not in ours]
+        return []  # any unknown ID may belong to the desired Sentinel that did not answer
+    own_ids = {other.sentinel_id for other in k.declared.values()} | set(k.spec.ids.values())
+    return [other for other in told.others if other.sentinel_id not in own_ids]
 
 
-def _refusing(k: SentinelState, told: SentinelView) -> list[KnownSentinel]:
-    ours = {other.sentinel_id for other in k.declared.values()}
-    return [other for other in told.others if other.refuses and other.sentinel_id in ours]
+def _rejecting_sentinels(k: SentinelState, told: SentinelView) -> list[KnownSentinel]:
+    own_ids = {other.sentinel_id for other in k.declared.values()}
+    return [other for other in told.others if other.refuses and other.sentinel_id in own_ids]
 
 
-def _strange_replicas(k: SentinelState, told: SentinelView) -> list[KnownReplica]:
+def _foreign_replicas(k: SentinelState, told: SentinelView) -> list[KnownReplica]:
     followers = k.live.followers if k.live else ()
     return [
         replica
@@ -369,8 +380,8 @@ def _strange_replicas(k: SentinelState, told: SentinelView) -> list[KnownReplica
     ]
 
 
-def _hindrance(k: SentinelState, *, but: Sentinel | None = None) -> str:
-    """Why this is no moment to make a Sentinel forget; "" when all is well. `but` is the one that is to forget."""
+def _why_unsafe(k: SentinelState, *, but: Sentinel | None = None) -> str:
+    """Return why a reset or removal is unsafe now, or "". `but` is the Sentinel that is about to be reset."""
     silent = [*(m for m in k.spec.declared if m not in k.declared), *(m for m in k.spec.servers if m not in k.servers)]
     if silent:
         return f"{', '.join(map(str, silent))} must answer before"
@@ -378,8 +389,8 @@ def _hindrance(k: SentinelState, *, but: Sentinel | None = None) -> str:
         return "all Sentinels must monitor the primary before"
     if any(not k.watching[m].is_calm or k.declared[m].in_tilt for m in k.agreeing):
         return "the primary must be up for all Sentinels before"
-    # Where those who are gone are too many for a quorum, forgetting them is what brings it back.
-    if not all(told.reaches_quorum or _strange_sentinels(k, told) for told in k.declared.values()):
+    # If stale Sentinel entries are what prevents a quorum, the reset is what restores it.
+    if not all(view.reaches_quorum or _foreign_sentinels(k, view) for view in k.declared.values()):
         return "a quorum must be reachable before"
     if not all(k.is_in_sync(server) for server in k.servers.values() if server is not k.live):
         return "all replicas must be in sync before"
@@ -388,75 +399,87 @@ def _hindrance(k: SentinelState, *, but: Sentinel | None = None) -> str:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Sentinels that can't decide any more who the primary is leave it to whoever plans for the servers.
+# Deadlock: Sentinels that can no longer fail over leave the choice of the primary to the replication planner.
 
 
 def stand_down(k: SentinelState, found: Gathered[Action]) -> None:
-    """Have all Sentinels forget the name, where no server is the primary and none of them could make one that.
+    """Remove the name from all Sentinels if there is no primary and none of them can promote one.
 
-    While they know the name nobody promotes past them, and all would wait for ever. One that has forgotten it neither
-    fails over nor votes: wherever this is interrupted, nobody is promoted twice.
+    The replication planner promotes no server while the Sentinels monitor the name, so both would wait forever. A
+    Sentinel without the name neither fails over nor votes, so an interruption at any point cannot cause two promotions.
     """
-    watching = [told for told in k.view.sentinels.values() if told.monitored is not None]
-    if _lacks_a_primary(k) and not any(_could_fail_over(k, told) for told in watching):
-        for told in watching:
-            found.do(StandDown(told.member, k.spec.name))
+    watching = [view for view in k.view.sentinels.values() if view.monitored is not None]
+    if _lacks_a_primary(k) and not any(_could_fail_over(k, view) for view in watching):
+        for view in watching:
+            found.do(StandDown(view.member, k.spec.name))
 
 
 def _lacks_a_primary(k: SentinelState) -> bool:
-    """Whether it is sure that nobody is the primary, and nobody about to become it."""
+    """Return whether it is certain that there is no primary and that no promotion is in progress."""
     silent = k.view.servers.keys() - k.servers.keys()
-    if len(k.view.sentinels) < len(k.view.outcomes) or k.failing_over or not all(_is_lost(k, one) for one in silent):
+    if (
+        len(k.view.sentinels) < len(k.view.outcomes)
+        or k.failing_over
+        or not all(_is_lost(k, member) for member in silent)
+    ):
         return False
-    # A server that isn't declared, and that Sentinels reach, may be the primary.
-    strangers = [told for told in k.watching.values() if k.member_at(told.address) is None and told.is_reached]
-    return not strangers and all(server.role is Role.REPLICA for server in k.servers.values())
+    # A server outside the spec that the Sentinels can reach may be the primary.
+    foreign = [
+        monitored
+        for monitored in k.watching.values()
+        if k.member_at(monitored.address) is None and monitored.is_reached
+    ]
+    return not foreign and all(server.role is Role.REPLICA for server in k.servers.values())
 
 
 def _is_lost(k: SentinelState, member: Member) -> bool:
-    """Whether a silent server is the former primary, down for all Sentinels that monitor it and for its replicas, and
-    none of those Sentinels can replace it.
+    """Return whether an unresponsive server is the former primary and no Sentinel can replace it.
+
+    Every monitoring Sentinel must flag it as down, and no replica may still be linked to it.
     """
-    given_up = all(told.down and k.member_at(told.address) == member for told in k.watching.values())
-    # By SENTINEL RESET they forget the replicas, and only the primary could name them again. Whether one may be
-    # promoted by now isn't asked: a Sentinel with the votes waits for that.
-    awaited = any(told.replicas and _gets_votes(k, told) for told in k.view.sentinels.values())
-    return bool(k.watching and k.servers) and given_up and not awaited and not _is_followed(k, member)
+    flagged_down = all(entry.down and k.member_at(entry.address) == member for entry in k.watching.values())
+    # After `SENTINEL RESET`, a Sentinel knows no replicas and can learn them only from the primary. Eligibility is not
+    # checked here: a Sentinel that knows replicas and can win the vote waits until one is eligible.
+    may_fail_over = any(entry.replicas and _gets_votes(k, entry) for entry in k.view.sentinels.values())
+    return bool(k.watching and k.servers) and flagged_down and not may_fail_over and not _is_followed(k, member)
 
 
 def _is_followed(k: SentinelState, member: Member) -> bool:
-    """Whether a server has its link to this one: then it lives, and only we and some Sentinels don't reach it."""
+    """Return whether any replica's link to `member` is up, which proves that it is running but partitioned."""
     linked = [server.primary for server in k.servers.values() if server.link is not None and server.link.up]
     return any(primary is not None and k.member_at(primary) == member for primary in linked)
 
 
 def _could_fail_over(k: SentinelState, told: SentinelView) -> bool:
-    """Whether a Sentinel has a replica to promote, and would get the votes."""
+    """Return whether a Sentinel has an eligible replica and would win the vote."""
     return bool(eligible(told)) and _gets_votes(k, told)
 
 
 def _gets_votes(k: SentinelState, told: SentinelView) -> bool:
-    """Whether a Sentinel reaches enough others that monitor the same server: those that forgot the name don't vote."""
+    """Return whether a Sentinel reaches enough others that monitor the same server. Only those can vote for it."""
     monitored = told.monitored
     if monitored is None:
         return False
-    at = k.member_at(monitored.address)
-    known = {one.sentinel_id: one.monitored for one in k.view.sentinels.values()}
-    # One that isn't declared may vote, too.
-    theirs = [known.get(other.sentinel_id, monitored) for other in told.others if not other.down]
-    votes = 1 + sum(1 for one in theirs if one is not None and k.member_at(one.address) == at)
+    primary = k.member_at(monitored.address)
+    known = {entry.sentinel_id: entry.monitored for entry in k.view.sentinels.values()}
+    # A Sentinel that was not observed, such as one outside the spec, is assumed to vote for it.
+    peer_entries = [known.get(other.sentinel_id, monitored) for other in told.others if not other.down]
+    votes = 1 + sum(1 for entry in peer_entries if entry is not None and k.member_at(entry.address) == primary)
     return votes >= max(monitored.quorum, majority(1 + len(told.others)))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Move the primary's role to the member that is declared to have it: with the Sentinels, never past them.
+# Switchover to the member that the spec requests, always with the Sentinels' involvement.
 
 MOST_BEHIND = 16 * 1024 * 1024
-"""Bytes of writes that an heir may still have to get: a fraction of a second's worth, on any network."""
+"""Maximum lag of a switchover target, in bytes. Any network transfers this in a fraction of a second."""
 
 
 def hand_over(k: SentinelState, found: Gathered[Action]) -> Favour | None:
-    """Hand the role over, when the heir nearly has all and a Sentinel surely chooses it. Returns whom to prefer."""
+    """Plan a switchover once the target has nearly caught up and a Sentinel is certain to select it.
+
+    Return the member that the priorities should favor, or None.
+    """
     live, wanted = k.live, k.spec.wanted
     if live is None or wanted is None or live.member == wanted:
         return None
@@ -464,88 +487,89 @@ def hand_over(k: SentinelState, found: Gathered[Action]) -> Favour | None:
     if favour.priority == 0:
         found.refuse(f"{wanted} is never to be primary (its priority is 0)", "Name another member, or raise it.")
         return None
-    heir = k.servers.get(wanted)
-    target = _named_by(k, live, heir) if heir is not None else None
-    calm = [member for member in k.agreeing if k.watching[member].is_calm]
-    ready = len(calm) >= majority(k.spec.sentinels) and not k.astray
-    if heir is None or target is None or not _is_close(k, live, heir) or not ready or found.actions:
+    replica = k.servers.get(wanted)
+    target = _announced_address(k, live, replica) if replica is not None else None
+    healthy = [member for member in k.agreeing if k.watching[member].is_calm]
+    ready = len(healthy) >= majority(k.spec.sentinels) and not k.astray
+    if replica is None or target is None or not _is_caught_up(k, live, replica) or not ready or found.actions:
         found.symptom(wanted, f"it can take the primary's role over from {live.member}")
-        # Priorities that are set already stay so while something small is put right first.
+        # Keep the adjusted priorities while other steps run first.
         return favour if ready and found.actions else None
-    for member in sorted(calm, key=lambda m: not k.declared[m].coordinates):
-        if can_lead(k, member, heir):
-            found.do(_step(k, member, live, heir, target))
+    for member in sorted(healthy, key=lambda m: not k.declared[m].coordinates):
+        if can_lead(k, member, replica):
+            found.do(_switchover_step(k, member, live, replica, target))
             return favour
     found.symptom(wanted, "the Sentinels know that it is to be chosen")
     return favour
 
 
 def can_lead(k: SentinelState, member: Sentinel, heir: ServerView) -> bool:
-    """Whether a handover that this Sentinel leads goes through, and to nobody else."""
-    told = k.declared[member]
+    """Return whether a switchover led by this Sentinel would succeed and promote `heir`."""
+    view = k.declared[member]
     return (
         k.watching[member].config_epoch == k.newest_epoch
-        and told.reaches_quorum
+        and view.reaches_quorum
         and _can_be_elected(k, member)
-        and not told.in_tilt
+        and not view.in_tilt
         and k.surely_chooses(member, heir.member)
     )
 
 
 def _can_be_elected(k: SentinelState, member: Sentinel) -> bool:
-    """Whether enough can be asked for their votes: a Sentinel asks once, and only those that it is connected to."""
+    """Return whether a Sentinel is connected to enough voters. It requests votes once, over open connections only."""
     others = k.declared[member].others
     reached = 1 + sum(1 for other in others if other.linked and not other.down)
     return reached >= max(k.watching[member].quorum, majority(len(others) + 1))
 
 
-def _is_close(k: SentinelState, live: ServerView, heir: ServerView) -> bool:
-    """Whether the heir follows so closely that writes needn't be held back for long until it has all."""
+def _is_caught_up(k: SentinelState, live: ServerView, heir: ServerView) -> bool:
+    """Return whether the target's lag is small enough for the write pause to be short."""
     return k.is_in_sync(heir) and live.offset - heir.offset <= MOST_BEHIND
 
 
-def _step(k: SentinelState, member: Sentinel, live: ServerView, heir: ServerView, target: Address) -> Action:
+def _switchover_step(k: SentinelState, member: Sentinel, live: ServerView, heir: ServerView, target: Address) -> Action:
     if k.declared[member].coordinates:
         return Coordinate(member, k.spec.name, live.member, heir.member)
     return Switchover(live.member, k.spec.name, heir.member, target, member, k.spec.handover_timeout_ms)
 
 
-def _named_by(k: SentinelState, live: ServerView, heir: ServerView) -> Address | None:
-    """How the primary names a replica of it: by what that one announces."""
+def _announced_address(k: SentinelState, live: ServerView, heir: ServerView) -> Address | None:
+    """Return the address that the target announces, under which the primary lists it."""
     return next((address for address in live.followers if k.is_at(address, heir)), None)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What Sentinels are to be told next: a pure function of what is declared and what was seen.
+# Entry point.
 
 
 def plan(spec: SentinelSpec, view: SentinelsView) -> Plan[Action]:
-    """What to do next to have all Sentinels monitor the one living primary as declared. Pure and deterministic.
+    """Plan the next pass toward all Sentinels monitoring the current primary as `spec` describes.
 
-    Done at the goal. While somebody fails over, or is about to, there is nothing to do but wait: who is the primary is
-    decided by the Sentinels then. Any part of a round may be carried out and the rest left; the caller looks and plans
-    again after it. Blocked only when nothing else is left to do or to wait for. Names that others have these Sentinels
-    monitor are never touched.
+    Returns `Done` when the state matches the spec, and `Blocked` only if there is nothing else to do or to wait for.
+    While a failover is running or imminent, the plan only waits, because the Sentinels choose the primary.
+
+    Pure and deterministic. The caller may run any subset of the steps, and then observes and plans again. Other names
+    that these Sentinels monitor are never changed.
     """
-    k = SentinelState(spec, view)
-    found = Gathered[Action]()
-    await_sentinels(k, found)
-    check_ids(k, found)
-    if k.failing_over:
-        for member in k.failing_over:
-            found.wait(member, f"the failover of {spec.name} is over")
-        return found.plan()
-    if k.live is None:
-        stand_down(k, found)
-        refuse_unknown(k, found)
-        return found.plan()
-    favour = follow_moved_role(k, found)
-    monitor_primary(k, found)
-    tune(k, found)
-    release_leaving(k, found)
-    prune(k, found)
-    favour = hand_over(k, found) or favour
-    set_priorities(k, found, favour)
-    set_pace(k, found, hurry=favour is not None)
-    await_acquaintance(k, found)
-    return found.plan()
+    state = SentinelState(spec, view)
+    gathered = Gathered[Action]()
+    await_sentinels(state, gathered)
+    check_ids(state, gathered)
+    if state.failing_over:
+        for member in state.failing_over:
+            gathered.wait(member, f"the failover of {spec.name} is over")
+        return gathered.plan()
+    if state.live is None:
+        stand_down(state, gathered)
+        refuse_unknown(state, gathered)
+        return gathered.plan()
+    preferred = follow_moved_role(state, gathered)
+    monitor_primary(state, gathered)
+    tune(state, gathered)
+    release_leaving(state, gathered)
+    prune(state, gathered)
+    preferred = hand_over(state, gathered) or preferred
+    set_priorities(state, gathered, preferred)
+    set_pace(state, gathered, hurry=preferred is not None)
+    await_acquaintance(state, gathered)
+    return gathered.plan()

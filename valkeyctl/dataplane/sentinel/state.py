@@ -24,16 +24,16 @@ from valkeyctl.dataplane.sentinel.model import (
 from valkeyctl.dataplane.view import Absent, Role
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Whom a Sentinel would promote: the rules of the Sentinel itself, so that it is only asked when its choice is known.
+# Sentinel's replica selection, mirrored so that a failover is requested only when its result is known.
 #
-# Source: `sentinelSelectReplica` in Valkey's `src/sentinel.c`, 8.1 and 9.1 alike.
+# Source: `sentinelSelectReplica` in Valkey's `src/sentinel.c`, the same in 8.1 and 9.1.
 
 SILENT_MS = 5_000
 STALE_MS = 30_000
 
 
 def is_eligible(replica: KnownReplica, down_after_ms: int) -> bool:
-    """Whether a Sentinel would consider it: it answers, told of itself lately, follows, and may be promoted at all."""
+    """Return whether a Sentinel would consider the replica: reachable, recent enough, and with a nonzero priority."""
     return (
         not replica.down
         and replica.linked
@@ -45,7 +45,7 @@ def is_eligible(replica: KnownReplica, down_after_ms: int) -> bool:
 
 
 def eligible(sentinel: SentinelView) -> list[KnownReplica]:
-    """The replicas that a Sentinel would consider now."""
+    """Return the replicas that a Sentinel would consider for promotion now."""
     if sentinel.monitored is None:
         return []
     down_after_ms = sentinel.monitored.parameters.down_after_ms
@@ -53,20 +53,21 @@ def eligible(sentinel: SentinelView) -> list[KnownReplica]:
 
 
 def surely_selects(sentinel: SentinelView, wanted: KnownReplica) -> bool:
-    """Whether it would promote `wanted`, whatever offsets the replicas tell it next.
+    """Return whether the Sentinel would promote `wanted` regardless of the replicas' offsets.
 
-    The lowest priority wins; among equals the one with more data, which changes while clients write: equals won't do.
+    The lowest priority value wins. Ties go to the higher offset, which changes with every write, so a tie returns
+    False.
     """
     considered = eligible(sentinel)
     return wanted in considered and all(wanted.priority < other.priority for other in considered if other is not wanted)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What follows from what was seen: who is the primary, which Sentinels say so, and what they remember of the gone.
+# Facts derived from an observation: the primary, the Sentinels that agree on it, and their stale entries.
 
 
 class SentinelState:
-    """One observation, understood. Pure."""
+    """A spec and an observation, with the facts that the planner and the conditions derive from them. Pure."""
 
     def __init__(self, spec: SentinelSpec, view: SentinelsView) -> None:
         self.spec = spec
@@ -74,42 +75,47 @@ class SentinelState:
 
     @cached_property
     def declared(self) -> Mapping[Sentinel, SentinelView]:
-        """The declared Sentinels that answered."""
+        """Return the desired Sentinels that answered."""
         return {member: self.view.sentinels[member] for member in self.spec.declared if member in self.view.sentinels}
 
     @cached_property
     def watching(self) -> Mapping[Sentinel, Monitored]:
-        """What those that know the name monitor under it."""
-        return {member: told.monitored for member, told in self.declared.items() if told.monitored is not None}
+        """Return the view of the primary of each desired Sentinel that answered and monitors the name."""
+        return {member: view.monitored for member, view in self.declared.items() if view.monitored is not None}
 
     @property
     def servers(self) -> Mapping[Member, ServerView]:
-        """The declared servers that answered."""
+        """Return the servers in the spec that answered."""
         return self.view.nodes
 
     @cached_property
     def failing_over(self) -> tuple[Member, ...]:
-        """Who takes part in a failover or a handover now and says so: Sentinels (also leaving ones) and servers."""
-        leaders = [m for m, told in self.view.sentinels.items() if told.monitored and told.monitored.failing_over]
+        """Return the Sentinels, including leaving ones, and the servers that report a failover or switchover."""
+        leaders = [m for m, view in self.view.sentinels.items() if view.monitored and view.monitored.failing_over]
         return (*leaders, *(member for member, server in self.servers.items() if server.failing_over))
 
     @property
     def most_answer(self) -> bool:
-        """Whether a majority of the declared Sentinels answered."""
+        """Return whether a majority of the desired Sentinels answered."""
         return len(self.declared) >= majority(self.spec.sentinels)
 
     @cached_property
     def live(self) -> ServerView | None:
-        """The server that is the primary; None while that isn't sure.
+        """Return the current primary, or None while that is uncertain.
 
-        A server's own word alone is never enough where the Sentinels name another one: it has to be named by the
-        Sentinel that knows the newest configuration of all that agree with a server, or, where none does, be the only
-        one that calls itself primary and be followed by a majority, with nobody silent who may be it.
+        A server's own role is not enough. Among the servers that report the primary role, the one that Sentinels report
+        with the highest config epoch wins. Ties go to the one with more Sentinels, then to `spec.primary`.
+
+        If no Sentinel reports any of them, no monitored server may be unresponsive. A sole primary then counts if it
+        forms a majority with its replicas, or is `spec.primary`. Of several, `spec.primary` counts, but only if no
+        Sentinel monitors the name.
         """
         primaries = [server for server in self.servers.values() if server.role is Role.PRIMARY]
         votes = Counter[tuple[int, Member]]()
-        for told in self.watching.values():
-            votes.update((told.config_epoch, server.member) for server in primaries if self.is_at(told.address, server))
+        for monitored in self.watching.values():
+            votes.update(
+                (monitored.config_epoch, server.member) for server in primaries if self.is_at(monitored.address, server)
+            )
         if votes:
             newest = max(epoch for epoch, _ in votes)
             ranked = Counter({member: count for (epoch, member), count in votes.items() if epoch == newest})
@@ -117,11 +123,11 @@ class SentinelState:
             if not others or others[0][1] < count:
                 return self.servers[best]
             return next((self.servers[member] for member in ranked if member == self.spec.primary), None)
-        return self._live_without_word(primaries)
+        return self._primary_from_servers(primaries)
 
-    def _live_without_word(self, primaries: list[ServerView]) -> ServerView | None:
-        # Who is monitored and silent may be the primary, or is being failed over: that is the Sentinels' to see.
-        if any(self._is_silent(told.address) for told in self.watching.values()):
+    def _primary_from_servers(self, primaries: list[ServerView]) -> ServerView | None:
+        # An unresponsive monitored server may still be the primary or be failed over; leave that to the Sentinels.
+        if any(self._is_silent(monitored.address) for monitored in self.watching.values()):
             return None
         if len(primaries) != 1:
             by_name = [server for server in primaries if server.member == self.spec.primary]
@@ -132,7 +138,7 @@ class SentinelState:
         return only if followed or only.member == self.spec.primary else None
 
     def _is_silent(self, address: Address) -> bool:
-        """Whether an address is that of a declared server which doesn't answer."""
+        """Return whether `address` belongs to a server in the spec that did not answer."""
         return any(
             self.spec.is_at(address, member, self.endpoint(member))
             for member in self.spec.servers
@@ -140,75 +146,80 @@ class SentinelState:
         )
 
     def endpoint(self, member: Member) -> Endpoint | None:
-        """Where a declared server is now; None without a Pod."""
+        """Return a server's current endpoint; None if it has no Pod."""
         outcome = self.view.servers[member]
         return None if isinstance(outcome, Absent) else outcome.endpoint
 
     def is_at(self, address: Address, server: ServerView) -> bool:
-        """Whether an address is that of a server."""
+        """Return whether `address` is the DNS or IP address of `server`."""
         return self.spec.is_at(address, server.member, server.endpoint)
 
     def member_at(self, address: Address) -> Member | None:
-        """The declared server that has an address; None for a stranger's."""
+        """Return the member with this address; None for a foreign address."""
         return next((m for m in self.spec.servers if self.spec.is_at(address, m, self.endpoint(m))), None)
 
     @cached_property
     def agreeing(self) -> tuple[Sentinel, ...]:
-        """The Sentinels that monitor the primary."""
+        """Return the Sentinels that monitor the current primary."""
         live = self.live
-        return tuple(m for m, told in self.watching.items() if live is not None and self.is_at(told.address, live))
+        return tuple(
+            m for m, monitored in self.watching.items() if live is not None and self.is_at(monitored.address, live)
+        )
 
     @cached_property
     def astray(self) -> tuple[Sentinel, ...]:
-        """The Sentinels that monitor another server under the name."""
+        """Return the Sentinels that monitor another server under the name."""
         return tuple(member for member in self.watching if member not in self.agreeing)
 
     @cached_property
     def misleading(self) -> tuple[Sentinel, ...]:
-        """The Sentinels that are leaving and monitor another server than the primary, which they tell the others."""
-        live, seen = self.live, self.view.sentinels
-        told = {member: seen[member].monitored for member in self.spec.leaving if member in seen}
-        return tuple(m for m, what in told.items() if live and what and not self.is_at(what.address, live))
+        """Return the leaving Sentinels that monitor another server than the primary, and would propagate it."""
+        live, views = self.live, self.view.sentinels
+        entries = {member: views[member].monitored for member in self.spec.leaving if member in views}
+        return tuple(m for m, entry in entries.items() if live and entry and not self.is_at(entry.address, live))
 
     @cached_property
     def voters(self) -> int:
-        """How many Sentinels can have a say about the primary now, those that are leaving among them."""
-        live, told = self.live, [told.monitored for told in self.view.sentinels.values()]
-        return sum(1 for monitored in told if live and monitored and self.is_at(monitored.address, live))
+        """Return the number of Sentinels, including leaving ones, that monitor the current primary and can vote."""
+        live, entries = self.live, [entries.monitored for entries in self.view.sentinels.values()]
+        return sum(1 for monitored in entries if live and monitored and self.is_at(monitored.address, live))
 
     @cached_property
     def unaware(self) -> tuple[Sentinel, ...]:
-        """The Sentinels that don't know the name."""
+        """Return the Sentinels that answered and do not monitor the name."""
         return tuple(member for member in self.declared if member not in self.watching)
 
     @cached_property
     def newest_epoch(self) -> int:
-        """The newest configuration that a Sentinel has which monitors the primary."""
+        """Return the highest config epoch among the Sentinels that monitor the current primary."""
         return max((self.watching[member].config_epoch for member in self.agreeing), default=0)
 
     @cached_property
     def followers(self) -> tuple[ServerView, ...]:
-        """The declared servers that follow the primary, in sync or not."""
+        """Return the servers that are configured as replicas of the primary, whether or not they are in sync."""
         live = self.live
         return tuple(s for s in self.servers.values() if live and s.primary is not None and self.is_at(s.primary, live))
 
     def is_in_sync(self, server: ServerView) -> bool:
-        """Whether a server follows the primary with its link up."""
+        """Return whether a server is a replica of the primary with its link up."""
         return server in self.followers and server.link is not None and server.link.up
 
     def replica_of(self, told: SentinelView, member: Member) -> KnownReplica | None:
-        """A declared server as a Sentinel knows it as a replica; None where it doesn't."""
+        """Return the Sentinel's replica entry for `member`, preferring one that is not down; None if there is none."""
         endpoint = self.endpoint(member)
         known = [replica for replica in told.replicas if self.spec.is_at(replica.address, member, endpoint)]
         return next(iter(sorted(known, key=lambda replica: replica.down)), None)
 
     def surely_chooses(self, member: Sentinel, server: Member) -> bool:
-        """Whether a Sentinel would promote this server, by what it knows and by what it hears next.
+        """Return whether the Sentinel `member` would promote `server`, both now and after its next `INFO` refresh.
 
-        It asks the servers every 10 s: a rival whose priority was worse for an earlier choice may be an equal by then.
+        Its cached priorities can be 10 s old, so the live ones are checked too: a replica that was deprioritized for an
+        earlier switchover may be tied again.
         """
         known = self.replica_of(self.declared[member], server)
-        rivals = (one.priority for one in self.servers.values() if one.role is Role.REPLICA and one.member != server)
+        rivals = (
+            other.priority for other in self.servers.values() if other.role is Role.REPLICA and other.member != server
+        )
         return (
             known is not None
             and server not in self.mistaken_by(member)
@@ -217,54 +228,58 @@ class SentinelState:
         )
 
     def misses(self, member: Sentinel) -> tuple[Member, ...]:
-        """The replicas that answer, and of which a Sentinel that knows them has no answer: it couldn't promote them."""
-        return tuple(who for who, replica in self._remembered_by(member) if replica.down or not replica.linked)
+        """Return the responding replicas that a Sentinel knows but cannot reach, and so could not promote."""
+        return tuple(name for name, replica in self._known_replicas(member) if replica.down or not replica.linked)
 
     def refused_by(self, member: Sentinel) -> tuple[Member, ...]:
-        """The replicas that answer, and where a Sentinel meets with refusals alone: that stays so by itself."""
-        return tuple(who for who, replica in self._remembered_by(member) if replica.refuses)
+        """Return the responding replicas that answer a Sentinel only with errors. This does not recover by itself."""
+        return tuple(name for name, replica in self._known_replicas(member) if replica.refuses)
 
     def mistaken_by(self, member: Sentinel) -> tuple[Member, ...]:
-        """The servers in whose place a Sentinel asks another one, and is let in: that stays so by itself, too."""
+        """Return the members for which a Sentinel is connected to the wrong server. This does not recover by itself."""
         monitored = self.watching[member]
-        known = [(self.member_at(monitored.address), monitored), *self._remembered_by(member)]
-        asked = ((self.servers[who], told) for who, told in known if who is not None and who in self.servers)
+        known = [(self.member_at(monitored.address), monitored), *self._known_replicas(member)]
+        pairs = ((self.servers[name], entry) for name, entry in known if name is not None and name in self.servers)
         return tuple(
             server.member
-            for server, told in asked
-            if asks_another(told.run_id, told.told_ms, server.run_id, server.uptime_s)
+            for server, entry in pairs
+            if asks_another(entry.run_id, entry.told_ms, server.run_id, server.uptime_s)
         )
 
-    def _remembered_by(self, member: Sentinel) -> Iterator[tuple[Member, KnownReplica]]:
-        """The replicas that answer, as a Sentinel knows them; without those that it doesn't know."""
+    def _known_replicas(self, member: Sentinel) -> Iterator[tuple[Member, KnownReplica]]:
+        """Yield each responding replica that a Sentinel knows, with the Sentinel's entry for it."""
         for server in self.followers:
             if replica := self.replica_of(self.declared[member], server.member):
                 yield server.member, replica
 
     def lacks(self, member: Sentinel, those: Iterable[Sentinel] | None = None) -> tuple[str, ...]:
-        """Whom a Sentinel that monitors the primary doesn't know or reach yet, of all that answer and should be known.
+        """Return the names of the responding peers that a Sentinel is missing.
 
-        With `those`: of these Sentinels alone.
+        These are the Sentinels to which it is not connected and the replicas that it has not discovered. If `those` is
+        given, only those Sentinels are checked, and no replicas.
         """
-        told = self.declared[member]
-        known = {other.sentinel_id for other in told.others if other.linked}
+        view = self.declared[member]
+        known = {other.sentinel_id for other in view.others if other.linked}
         expected = self.declared if those is None else those
         others = [m for m in expected if m != member and self.declared[m].sentinel_id not in known]
         if those is not None:
             return tuple(map(str, others))
-        replicas = [s.member for s in self.followers if self.replica_of(told, s.member) is None]
+        replicas = [s.member for s in self.followers if self.replica_of(view, s.member) is None]
         return tuple(str(lacking) for lacking in (*others, *replicas))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The Sentinels' word for who is the primary, for those who act on servers by it. Pure.
+# The primary that the Sentinels report, for the code that reconciles the servers.
 
 
 @dataclass(frozen=True)
 class ReportedPrimary:
-    """`decides`: it is theirs to say, whether or not they are heard. `primary`: the declared server that they name.
+    """The primary according to the Sentinels.
 
-    `is_open`: that may be outdated in a moment, or already: one of them is promoting another, or too few are heard.
+    Attributes:
+        decides: Whether the Sentinels are responsible for choosing the primary, even if they are unreachable.
+        primary: The member that they report; None if there is none or it is not in the spec.
+        is_open: Whether the report may be outdated, because a promotion is in progress or too few Sentinels answered.
     """
 
     decides: bool
@@ -273,16 +288,18 @@ class ReportedPrimary:
 
 
 def word_of(spec: SentinelSpec, told: Mapping[Member, SentinelOutcome]) -> ReportedPrimary:
-    """Of those that answer, that of the one with the newest configuration. Where a majority answers, and none of these
-    monitors the name, they decide nothing; where fewer answer, the others may decide without being heard.
+    """Return the primary reported by the Sentinel with the highest config epoch. Pure.
+
+    If a majority answers and none monitors the name, the Sentinels are not responsible for the primary. If fewer
+    answer, they remain responsible, because the unreachable ones may still fail over.
     """
-    heard = [outcome for outcome in told.values() if isinstance(outcome, SentinelView)]
-    watching = [one.monitored for one in heard if one.monitored is not None]
-    few = sum(one.member in spec.declared for one in heard) < majority(spec.sentinels)
+    answered = [outcome for outcome in told.values() if isinstance(outcome, SentinelView)]
+    watching = [view.monitored for view in answered if view.monitored is not None]
+    too_few = sum(view.member in spec.declared for view in answered) < majority(spec.sentinels)
     if not watching:
-        return ReportedPrimary(decides=few, is_open=few)
+        return ReportedPrimary(decides=too_few, is_open=too_few)
     newest = max(watching, key=lambda monitored: monitored.config_epoch)
     named = next((member for member in spec.servers if spec.is_at(newest.address, member)), None)
-    # As soon as the other one is promoted, it is named, though the failover goes on.
+    # Once the replica is promoted, it is reported as the primary, although the failover continues.
     deciding = any(monitored.failing_over and monitored.failover_state not in PROMOTED for monitored in watching)
-    return ReportedPrimary(decides=True, primary=named, is_open=few or deciding)
+    return ReportedPrimary(decides=True, primary=named, is_open=too_few or deciding)

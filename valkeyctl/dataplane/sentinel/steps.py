@@ -1,4 +1,7 @@
-"""The steps of a Sentinel plan."""
+"""The steps of a Sentinel plan: immutable records of an action and the Sentinel or server that it applies to.
+
+Steps contain no passwords; the executor supplies them.
+"""
 
 from __future__ import annotations
 
@@ -9,14 +12,10 @@ from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.sentinel.model import Parameters
 from valkeyctl.dataplane.steps import AtMember
 
-# The steps of a plan for Sentinels: frozen records that say what to do where, and describe themselves.
-#
-# No step holds a password: whoever carries it out has it.
-
 
 @dataclass(frozen=True)
 class Monitor(AtMember):
-    """Have a Sentinel that doesn't know the name monitor the primary, with all its parameters."""
+    """`SENTINEL MONITOR` with all parameters, on a Sentinel that does not monitor the name."""
 
     name: str
     address: Address
@@ -25,66 +24,66 @@ class Monitor(AtMember):
     settles_in_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description for previews and logs."""
         return f"{self.member}: monitor {self.name} at {self.address}"
 
 
 @dataclass(frozen=True)
 class Remonitor(Monitor):
-    """The same at a Sentinel that monitors another server under the name, and has forgotten that by then.
+    """`SENTINEL REMOVE` followed by `Monitor`, on a Sentinel that monitors the wrong server.
 
-    Only after what the Sentinels tell each other every 2 s hasn't mended it.
+    It is delayed so that the Sentinels' hello messages, sent every 2 s, can correct the Sentinel first.
     """
 
     sure_in_s: ClassVar[float] = 6.0
     settles_in_s: ClassVar[float] = 3.0
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description for previews and logs."""
         return f"{self.member}: monitor {self.name} anew, at {self.address}"
 
 
 @dataclass(frozen=True)
 class Remove(AtMember):
-    """Have a Sentinel that is leaving no longer monitor the name."""
+    """`SENTINEL REMOVE` on a Sentinel that is being scaled in."""
 
     name: str
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description for previews and logs."""
         return f"{self.member}: stop monitoring {self.name}"
 
 
 @dataclass(frozen=True)
 class Drop(Remove):
-    """The same at a Sentinel that monitors a server which isn't ours and would tell that to the others."""
+    """`SENTINEL REMOVE` on a Sentinel that monitors the wrong server and would propagate it to the others."""
 
     sure_in_s: ClassVar[float] = 6.0
 
 
 @dataclass(frozen=True)
 class StandDown(Remove):
-    """The same where there is no primary and no Sentinel could make one, so that somebody else may.
+    """`SENTINEL REMOVE` when there is no primary and no Sentinel can promote one, so that the reconciler may.
 
-    Only after they have had the time to hear of each other, and of the servers.
+    It is delayed so that the Sentinels have time to discover each other and the servers.
     """
 
     sure_in_s: ClassVar[float] = 6.0
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description for previews and logs."""
         return f"{self.member}: stop monitoring {self.name}, whose Sentinels can't fail over any more"
 
 
 @dataclass(frozen=True)
 class SetParameters(AtMember):
-    """Set the parameters that differ."""
+    """`SENTINEL SET` of the monitoring parameters."""
 
     name: str
     parameters: Parameters
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description for previews and logs."""
         p = self.parameters
         return (
             f"{self.member}: set down-after {p.down_after_ms} ms, failover-timeout {p.failover_timeout_ms} ms, "
@@ -94,21 +93,21 @@ class SetParameters(AtMember):
 
 @dataclass(frozen=True)
 class SetQuorum(AtMember):
-    """Set how many Sentinels have to call the primary down."""
+    """`SENTINEL SET` of the quorum."""
 
     name: str
     quorum: int
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description for previews and logs."""
         return f"{self.member}: set the quorum to {self.quorum}"
 
 
 @dataclass(frozen=True)
 class SetAuth(AtMember):
-    """Tell a Sentinel that can't reach a living server again with what to sign in there.
+    """`SENTINEL SET` of the credentials, on a Sentinel that cannot reach a running server.
 
-    With that it drops its connections to all servers, looks their names up anew, and connects again.
+    This also makes the Sentinel close its connections to all servers, resolve their names again and reconnect.
     """
 
     name: str
@@ -117,73 +116,76 @@ class SetAuth(AtMember):
     settles_in_s: ClassVar[float] = 5.0
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description for previews and logs."""
         return f"{self.member}: set with what it signs in to the servers{f' as {self.user}' if self.user else ''}"
 
 
 @dataclass(frozen=True)
 class Reconnect(SetAuth):
-    """The same at a Sentinel that asks another server in the place of one. It hears within 10 s whom it asks then."""
+    """`SetAuth` on a Sentinel that is connected to the wrong server. Its next `INFO`, within 10 s, shows the result."""
 
     settles_in_s: ClassVar[float] = 12.0
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description for previews and logs."""
         return f"{self.member}: connect anew to the servers, since it asks another one in the place of one of them"
 
 
 @dataclass(frozen=True)
 class Reset(AtMember):
-    """Have a Sentinel forget all replicas and Sentinels and find the living ones anew. `stale` names who goes."""
+    """`SENTINEL RESET`, which forgets all replicas and Sentinels and rediscovers the live ones.
+
+    `stale` names the entries that are expected to disappear.
+    """
 
     name: str
     stale: tuple[str, ...]
     settles_in_s: ClassVar[float] = 15.0
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description for previews and logs."""
         return f"{self.member}: reset, to forget {', '.join(self.stale)}"
 
 
 @dataclass(frozen=True)
 class SetPriority(AtMember):
-    """Set a server's `replica-priority`: for the moment of a handover, or back to what is declared."""
+    """`CONFIG SET replica-priority` on a server, to steer a switchover or to restore the desired value."""
 
     priority: int
     settles_in_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description for previews and logs."""
         return f"{self.member}: set replica-priority {self.priority}"
 
 
 @dataclass(frozen=True)
 class AskServers(AtMember):
-    """Have a Sentinel ask its servers what they are more often, or as usual again. It forgets that when it ends."""
+    """A change of the interval at which a Sentinel sends `INFO` to its servers, until the Sentinel restarts."""
 
     every_ms: int
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description for previews and logs."""
         return f"{self.member}: ask the servers every {self.every_ms / 1000:g} s"
 
 
 @dataclass(frozen=True)
 class Follow(AtMember):
-    """Have a Sentinel promote, in its own books, the replica that is the primary already."""
+    """`SENTINEL FAILOVER` to `to`, which is already the primary but which the Sentinel still lists as a replica."""
 
     name: str
     to: Member
     settles_in_s: ClassVar[float] = 5.0
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description for previews and logs."""
         return f"{self.member}: fail {self.name} over to {self.to}, which is the primary already"
 
 
 @dataclass(frozen=True)
 class Coordinate(AtMember):
-    """Have a Sentinel of 9.0 or newer hand the role over, together with the servers."""
+    """A switchover with `SENTINEL FAILOVER … COORDINATED`, on a Sentinel of version 9.0 or later."""
 
     name: str
     primary: Member
@@ -191,16 +193,16 @@ class Coordinate(AtMember):
     settles_in_s: ClassVar[float] = 3.0
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description for previews and logs."""
         return f"{self.member}: hand {self.name} over from {self.primary} to {self.to}, coordinated"
 
 
 @dataclass(frozen=True)
 class Switchover(AtMember):
-    """The same with a Sentinel that can't: the servers hand over between them, then the Sentinel follows.
+    """A switchover for Sentinels that cannot coordinate: `FAILOVER TO` on the primary, then `SENTINEL FAILOVER`.
 
-    `member` is the primary, which holds writes back for at most `timeout_ms` until the replica has all. `target` is how
-    the primary names that replica.
+    `member` is the primary, which pauses writes for at most `timeout_ms` milliseconds while the replica `to` catches
+    up. `target` is that replica's address as the primary lists it. `sentinel` receives the second command.
     """
 
     name: str
@@ -211,7 +213,7 @@ class Switchover(AtMember):
     settles_in_s: ClassVar[float] = 3.0
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description for previews and logs."""
         return f"{self.member}: hand {self.name} over to {self.to}; {self.sentinel} follows"
 
 
