@@ -20,7 +20,7 @@ from valkeyctl.dataplane.model import Endpoint, one_line, where
 from valkeyctl.dataplane.tls import Certificates, client_context
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The edge to valkey-py: its errors and the operating system's become ours, with the cause chained.
+# Translation of valkey-py and OS errors into data plane errors.
 
 _AUTH_REPLY = re.compile(
     r"^(NOAUTH|WRONGPASS|ERR AUTH|ERR invalid password|AUTH <password> called|invalid username)", re.I
@@ -29,7 +29,7 @@ _AUTH_REPLY = re.compile(
 
 @contextmanager
 def translated(endpoint: Endpoint) -> Generator[None]:
-    """Turn whatever a talk with a server raises into our errors, naming the Pod. Ours pass through unchanged."""
+    """Re-raise any exception as a `ValkeyctlError` that names the Pod. A `ValkeyctlError` passes through unchanged."""
     try:
         yield
     except errors.ValkeyctlError:
@@ -39,56 +39,57 @@ def translated(endpoint: Endpoint) -> Generator[None]:
 
 
 def ours(error: Exception, endpoint: Endpoint) -> errors.ValkeyctlError:
-    """Our error for one of valkey-py, of the operating system, or of a parser that got nonsense.
+    """Translate an error from valkey-py, the OS or a reply parser into a `ValkeyctlError`.
 
-    The most specific comes first: valkey-py's AuthenticationError and BusyLoadingError are ConnectionErrors to it.
+    The order of the checks matters: valkey-py's AuthenticationError and BusyLoadingError are ConnectionErrors.
     """
-    place = where(endpoint)
+    location = where(endpoint)
     if isinstance(error, theirs.ResponseError | theirs.AuthenticationError | theirs.BusyLoadingError):
         return of_reply(error, endpoint)
     if isinstance(error, theirs.TimeoutError | TimeoutError):
-        return errors.NoAnswer("no answer in time", where=place)
-    # valkey-py puts the operating system's error into a sentence of its own; what lies under it says it better.
-    under = error.__context__ if isinstance(error.__context__, OSError) else error
-    if isinstance(under, ssl.SSLError | ConnectionRefusedError):
-        return _not_connected(under, place)
+        return errors.NoAnswer("no answer in time", where=location)
+    # valkey-py wraps OS errors in its own message. The original error is more precise.
+    cause = error.__context__ if isinstance(error.__context__, OSError) else error
+    if isinstance(cause, ssl.SSLError | ConnectionRefusedError):
+        return _not_connected(cause, location)
     if isinstance(error, theirs.InvalidResponse):
-        return errors.NotUnderstood("what answers there doesn't speak the protocol", where=place)
+        return errors.NotUnderstood("what answers there doesn't speak the protocol", where=location)
     if isinstance(error, theirs.ConnectionError | OSError):
-        told = under.strerror if isinstance(under, OSError) and under.strerror else _short(under)
-        return errors.ConnectFailed(told, where=place)
-    return errors.NotUnderstood(f"the answer couldn't be read ({type(error).__name__})", where=place)
+        detail = cause.strerror if isinstance(cause, OSError) and cause.strerror else _short(cause)
+        return errors.ConnectFailed(detail, where=location)
+    return errors.NotUnderstood(f"the answer couldn't be read ({type(error).__name__})", where=location)
 
 
 def _not_connected(error: ssl.SSLError | ConnectionRefusedError, place: str) -> errors.ConnectFailed:
     if isinstance(error, ConnectionRefusedError):
         return errors.NotListening("the server isn't running, or doesn't listen at its port yet", where=place)
-    told = _short(error)
-    renew = "Renew the certificate in the Secret: servers load it." if "expired" in told else ""
+    detail = _short(error)
+    renew = "Renew the certificate in the Secret: servers load it." if "expired" in detail else ""
     return errors.ConnectFailed(
-        f"TLS failed: {told}", where=place, remedy=renew or "See whether the server speaks TLS and who signed it."
+        f"TLS failed: {detail}", where=place, remedy=renew or "See whether the server speaks TLS and who signed it."
     )
 
 
 def of_reply(error: Exception, endpoint: Endpoint) -> errors.ValkeyctlError:
-    """Our error for an error reply of the server.
+    """Translate an error reply of the server into a `ValkeyctlError`.
 
-    valkey-py cuts the code word off the replies that it has a class for, so the class counts before the text does.
+    Checks the exception class as well as the text, because valkey-py strips the error code from replies that it maps to
+    a class.
     """
-    place, text = where(endpoint), _short(error)
+    location, text = where(endpoint), _short(error)
     if isinstance(error, theirs.NoPermissionError) or text.startswith("NOPERM"):
-        return errors.RightMissing(text, where=place, remedy="Grant the user the right, or name another user.")
+        return errors.RightMissing(text, where=location, remedy="Grant the user the right, or name another user.")
     if isinstance(error, theirs.AuthenticationError | theirs.AuthenticationWrongNumberOfArgsError) or _AUTH_REPLY.match(
         text
     ):
         return errors.AuthFailed(
             f"the server refused to let us in: {text}",
-            where=place,
+            where=location,
             remedy="Compare the password in the Secret with the one that the server was started with.",
         )
     if isinstance(error, theirs.BusyLoadingError) or text.startswith("LOADING"):
-        return errors.Loading("the server still reads its dataset", where=place)
-    return errors.ErrorReply(f"the server answered: {text}", where=place)
+        return errors.Loading("the server still reads its dataset", where=location)
+    return errors.ErrorReply(f"the server answered: {text}", where=location)
 
 
 def _short(error: BaseException) -> str:
@@ -96,15 +97,17 @@ def _short(error: BaseException) -> str:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# How to get a client to a server: the dialer that others implement, and the direct one over TCP.
+# Dialers: the protocol, and its implementation for direct TCP connections.
 
 
 @dataclass(frozen=True)
 class Credentials:
-    """Who we are to a server: `user` is None for the default user, `password` None where none is set.
+    """Credentials for connecting to a server. `repr` and `str` omit the password and the private key.
 
-    With `certificates` the server speaks TLS, and proves that it is who it should be. `repr` and `str` never show the
-    password, nor a key.
+    Attributes:
+        user: The ACL user, or None for the default user.
+        password: The password, or None if none is set.
+        certificates: If set, connections use TLS and verify the server's certificate.
     """
 
     user: str | None = None
@@ -113,23 +116,23 @@ class Credentials:
 
     @property
     def tls(self) -> ssl.SSLContext | None:
-        """How to make sure of the server; None where it speaks in plaintext. Raises ssl.SSLError."""
+        """Return the TLS client context, or None for plaintext. Raises ssl.SSLError if the CA bundle is invalid."""
         return None if self.certificates is None else client_context(self.certificates)
 
 
 class Dialer(Protocol):
-    """Opens connections to servers."""
+    """A factory for connections to servers."""
 
     @property
     def credentials(self) -> Credentials:
-        """With what it signs in."""
+        """Return the credentials that the connections authenticate with."""
         ...
 
     def dial(self, endpoint: Endpoint, timeout_s: float) -> valkey.Valkey:
-        """A connected client with one connection of its own, to be closed by the caller.
+        """Return a connected client with one dedicated connection. The caller must close it.
 
-        Connecting, and each answer after it, may take `timeout_s`. Called from several threads at once. Raises the
-        errors of valkey-py, OSError or `errors.Unreachable` and `errors.Refused`.
+        `timeout_s` applies to connecting and to each reply. Must be thread-safe. Raises valkey-py errors, OSError,
+        `errors.Unreachable` or `errors.Refused`.
         """
         ...
 
@@ -155,12 +158,11 @@ def client_over(
     timeout_s: float,
     tls: ssl.SSLContext | None = None,
 ) -> valkey.Valkey:
-    """A client on top of any stream that `open_socket` gives: a TCP socket, a port-forward.
+    """Return an authenticated client over the stream that `open_socket` opens, e.g. a TCP socket or a port-forward.
 
-    With `tls` the server's certificate is verified against the endpoint's `host`, whatever way the stream goes; that
-    needs a socket of the operating system, so another kind of stream brings its own TLS and leaves this None. The
-    client has one connection, is authenticated when this returns, and answers raw replies as bytes. Raises
-    `errors.Unreachable` and `errors.Refused`.
+    The client has one connection and returns raw replies as bytes. With `tls`, the server's certificate is verified
+    against `endpoint.host`, however the stream is routed. That requires an OS socket; any other stream must implement
+    TLS itself and pass None. Raises `errors.Unreachable` or `errors.Refused`.
     """
 
     def opened() -> socket.socket:
@@ -182,13 +184,13 @@ def client_over(
         username=credentials.user,
         password=credentials.password,
         socket_timeout=timeout_s,
-        # Naming the library would cost two more round trips on every connection.
+        # CLIENT SETINFO would cost two more round trips per connection.
         lib_name=None,
         lib_version=None,
     )
     client = valkey.Valkey(connection_pool=pool)
     client.response_callbacks.clear()
-    # Made by hand: taken from the pool, it would be probed with a read of zero seconds, which not every stream stands.
+    # Bypass the pool's checkout: it probes the connection with a zero-timeout read, which some streams do not support.
     connection = pool.make_connection()
     with translated(endpoint):
         connection.connect()
@@ -198,53 +200,55 @@ def client_over(
 
 @dataclass(frozen=True)
 class DirectDialer:
-    """Connects to the Pod's address: inside the cluster, or where Pods are routed."""
+    """A dialer that connects to the Pod IP, for use inside Kubernetes or wherever Pod IPs are routable."""
 
     credentials: Credentials
 
     def dial(self, endpoint: Endpoint, timeout_s: float) -> valkey.Valkey:
-        """See Dialer."""
+        """Connect over TCP. See `Dialer.dial`."""
 
         def tcp() -> socket.socket:
             opened = socket.create_connection((endpoint.address, endpoint.port), timeout=timeout_s)
             opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             return opened
 
-        who = self.credentials
-        return client_over(tcp, endpoint=endpoint, credentials=who, timeout_s=timeout_s, tls=who.tls)
+        credentials = self.credentials
+        return client_over(tcp, endpoint=endpoint, credentials=credentials, timeout_s=timeout_s, tls=credentials.tls)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# A talk with one server: commands in one round trip, raw replies out.
+# Sessions: pipelined commands and raw replies on one connection.
 
 Command = tuple[str | int | bytes, ...]
 Reply = bytes | int | list[object] | ValkeyctlError | None
 
 
 class Session:
-    """One open connection. Not for several threads at once; after an error other than a reply it is of no more use."""
+    """One open connection to a server. Not thread-safe, and unusable after any error other than an error reply."""
 
     def __init__(self, endpoint: Endpoint, dialer: Dialer, timeout_s: float) -> None:
-        """Connect. Raises `errors.Unreachable` and `errors.Refused`."""
+        """Connect and authenticate. Raises `errors.Unreachable` or `errors.Refused`."""
         self.endpoint = endpoint
-        #: Whether the server is known to move slots by itself; set by who has asked for its version.
+        #: Whether the server is known to support `CLUSTER MIGRATESLOTS`. The caller sets it after reading the version.
         self.moves_atomically = False
         self._closed = False
         with translated(endpoint):
             self._client: valkey.Valkey = dialer.dial(endpoint, timeout_s)
-            # A client that has no connection of its own takes one from its pool.
-            own = self._client.connection or self._client.connection_pool.get_connection("")
-            self._connection = cast("Connection", own)
+            # A client without a dedicated connection takes one from its pool.
+            connection = self._client.connection or self._client.connection_pool.get_connection("")
+            self._connection = cast("Connection", connection)
 
     def ask(self, commands: Sequence[Command]) -> list[Reply]:
-        """Send all commands at once and return their replies in order.
+        """Send the commands in one pipeline and return their replies in order.
 
-        An error reply is returned, as our error, not raised; the other commands have run nevertheless. Raises
-        `errors.Unreachable` when the talk breaks off (some of the commands may have run then), `errors.AuthFailed` and
-        `errors.Loading` when the server takes no commands from us now.
+        An error reply is returned as a `ValkeyctlError`, not raised, and does not stop the other commands.
+
+        Raises:
+            errors.Unreachable: The connection failed. Some of the commands may have run.
+            errors.AuthFailed, errors.Loading: The server does not accept commands on this connection now.
         """
         replies: list[Reply] = []
-        if self._closed:  # valkey-py would connect again and go on after we were told to stop
+        if self._closed:  # otherwise valkey-py would reconnect and continue after `close`
             raise ConnectFailed("the connection was closed", where=where(self.endpoint))
         with translated(self.endpoint):
             packed = self._connection.pack_commands(commands)
@@ -257,17 +261,17 @@ class Session:
         return replies
 
     def tell(self, command: Command) -> None:
-        """Send a command that servers don't answer. Raises `errors.Unreachable`."""
+        """Send a command that has no reply. Raises `errors.Unreachable`."""
         if self._closed:
             raise ConnectFailed("the connection was closed", where=where(self.endpoint))
         with translated(self.endpoint):
             self._connection.send_packed_command(self._connection.pack_command(*command), check_health=False)
 
     def close(self) -> None:
-        """Hang up for good. Also from another thread, to end a wait for an answer. Never raises."""
+        """Close the connection permanently. Another thread may call this to abort a pending read. Never raises."""
         self._closed = True
         try:
             self._connection.disconnect()
             self._client.close()
-        except Exception:  # noqa: BLE001, S110  # whatever a broken connection says on its way out is of no interest
+        except Exception:  # noqa: BLE001, S110  # errors from closing a broken connection are irrelevant
             pass

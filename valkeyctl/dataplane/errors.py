@@ -1,6 +1,6 @@
 """Errors of the data plane."""
 
-# ruff: noqa: N818  (names read as what happened, as in the tree above)
+# ruff: noqa: N818  (the exceptions are named after what happened, without an Error suffix)
 
 from __future__ import annotations
 
@@ -19,28 +19,17 @@ class WaitReason(Enum):
     """The Sentinels or the holder of the primary Lease have not chosen a primary yet."""
 
 
-# What can go wrong on the data plane, told to a person.
-#
-# ValkeyctlError what is wrong, where, and what to do; never a secret; printed without a traceback ├── InvalidSlots a
-# text isn't a slot set, or a layout doesn't cover every slot exactly once ├── Unreachable no talk with a server was
-# possible, or it broke off │ ├── ConnectFailed the name or the route is unknown, the tunnel failed, the server hung up
-# │ │ └── NotListening nobody listens there: the server isn't running, or not yet │ ├── NoAnswer it was silent until the
-# deadline │ └── NotUnderstood what answers there doesn't speak the protocol, or not with a server of a cluster ├──
-# Refused the server answered that we may not │ ├── AuthFailed user or password are wrong, missing, or not expected │
-# └── RightMissing the user lacks the right to a command ├── ErrorReply the server answered with an error of its own │
-# └── Loading it still reads its dataset from disk; it is live, and not ready ├── Blocked nothing can go on without a
-# person's decision ├── DeadlineExceeded the declared state wasn't reached in time; says who and what is missing └──
-# Interrupted the caller took back the permission to go on; whatever was done is safe to resume from
-#
-# The records of the same names that `observe` and `plan` return (`view.Unreachable`, `plan.Blocked`) are values about
-# one node or one plan; the classes here are raised, and are reached as `errors.Unreachable` and so on.
+# The classes below are exceptions. `view.Unreachable` and `plan.Blocked` have the same names but are plain values that
+# describe one member or one plan. To keep them apart, write `errors.Unreachable` and `errors.Blocked`.
 
 
 class ValkeyctlError(Exception):
-    """What is wrong, where, and what to do.
+    """The base class of errors that are shown to the user without a traceback. Must never contain a secret.
 
-    `where` names a Pod, a host or a path in the configuration ("" when the text says it), `remedy` the way out ("" when
-    there is none to give). `str()` joins the three into what a person reads.
+    Attributes:
+        what: What failed.
+        where: The Pod, host or configuration path, or "" if `what` already names it.
+        remedy: How to fix it, or "".
     """
 
     def __init__(self, what: str, *, where: str = "", remedy: str = "") -> None:
@@ -51,7 +40,7 @@ class ValkeyctlError(Exception):
 
     @property
     def message(self) -> str:
-        """The text of the error without its location."""
+        """Return the text of the error without its location."""
         return f"{self.what.rstrip('.')}. {self.remedy}" if self.remedy else self.what
 
     def __str__(self) -> str:
@@ -59,53 +48,53 @@ class ValkeyctlError(Exception):
 
 
 class InvalidSlots(ValkeyctlError, ValueError):
-    """A text isn't a slot set, or a layout doesn't cover every slot exactly once."""
+    """A string is not a valid slot set, or a layout does not cover every slot exactly once."""
 
 
 class Unreachable(ValkeyctlError):
-    """No talk with a server was possible, or it broke off; says nothing about whether it exists or holds data."""
+    """Communication with a server failed. The server may still exist and hold data."""
 
 
 class ConnectFailed(Unreachable):
-    """The name or the route is unknown, the tunnel to it failed, or it hung up."""
+    """DNS, routing, TLS or the port-forward failed, or the server closed the connection."""
 
 
 class NotListening(ConnectFailed):
-    """Nobody listens there: the server isn't running, or not yet."""
+    """The connection was refused: the server is not running or not listening yet."""
 
 
 class NoAnswer(Unreachable):
-    """The server was silent until the deadline."""
+    """The server did not reply before the timeout."""
 
 
 class NotUnderstood(Unreachable):
-    """What answers there doesn't speak the protocol, or isn't a server with cluster mode on."""
+    """The reply is not valid RESP, or does not come from the expected kind of server."""
 
 
 class Refused(ValkeyctlError):
-    """The server answered that we may not."""
+    """The server denied access."""
 
 
 class AuthFailed(Refused):
-    """User or password are wrong, missing, or not expected."""
+    """The user name or password is wrong, missing or unexpected."""
 
 
 class RightMissing(Refused):
-    """The user lacks the right to a command."""
+    """The user's ACL rules do not allow a command (NOPERM)."""
 
 
 class ErrorReply(ValkeyctlError):
-    """The server answered with an error of its own."""
+    """The server returned an error reply."""
 
 
 class Loading(ErrorReply):
-    """The server still reads its dataset from disk: live, and not ready."""
+    """The server is still loading its dataset: it is live but not ready."""
 
 
 class _ConvergeEnded(ValkeyctlError):
-    """Ends a converge before its goal.
+    """The base class of errors that end a reconcile before it reaches the desired state.
 
-    `view` is the last observation, of the kind that was converged; `done` tells in order what had been done.
+    `view` is the last observation, whose type depends on the topology. `done` describes the applied steps in order.
     """
 
     def __init__(
@@ -123,7 +112,7 @@ class _ConvergeEnded(ValkeyctlError):
 
 
 class Blocked(_ConvergeEnded):
-    """Nothing can go on without a person's decision; what could be done without it was done before."""
+    """The reconcile needs a decision by the user. All steps that were possible without it have been applied."""
 
 
 class DeadlineExceeded(_ConvergeEnded):
@@ -150,4 +139,4 @@ class DeadlineExceeded(_ConvergeEnded):
 
 
 class Interrupted(_ConvergeEnded):
-    """The caller took back the permission to go on (its parent is gone, the lease is lost). Safe to resume from."""
+    """The caller stopped the reconcile, e.g. because its parent exited or it lost the Lease. Safe to resume."""

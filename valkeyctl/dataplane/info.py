@@ -8,24 +8,29 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What a server tells of its memory: how much it may use, how much it does, and what its keys take of that.
-#
-# Pure, and light to import.
+# Memory usage.
 
 EMPTY_DATASET_BYTES = 250_000
-"""What a server of a cluster that has no key calls its dataset (measured on 8.1 and 9.1: 246 to 307 KB)."""
-_FOR_A_MOMENT = ("mem_clients_normal", "mem_clients_slaves", "mem_aof_buffer")
-"""What clients and replicas are sent, and the disk: a moment later it is gone."""
-_FULL = 0.99
-"""From this part of `maxmemory` on it counts as used up: what is refused takes a little for a moment."""
-_WITHOUT_KEYS = ("used_memory_startup", "mem_replication_backlog", "mem_cluster_links")
+"""The dataset size that a cluster node without keys reports (measured on 8.1 and 9.1: 246 to 307 KB)."""
+_TRANSIENT_FIELDS = ("mem_clients_normal", "mem_clients_slaves", "mem_aof_buffer")
+"""INFO fields of the client, replica and AOF buffers, which drain quickly."""
+_FULL_RATIO = 0.99
+"""The fraction of `maxmemory` that counts as full. Below 1, because a rejected write briefly uses memory too."""
+_OVERHEAD_FIELDS = ("used_memory_startup", "mem_replication_backlog", "mem_cluster_links")
 
 
 @dataclass(frozen=True)
 class Memory:
-    """In bytes: `limit` is `maxmemory` (0: none), `used` what counts for it and lasts, `data` what all keys take of
-    that with their tables. `keys` is their number, `expiring` that of those which expire. `policy`: `maxmemory-policy`.
-    `counted` is what the server itself compares with the limit now.
+    """The memory usage of a server. Sizes are in bytes.
+
+    Attributes:
+        limit: `maxmemory`; 0 means no limit.
+        policy: `maxmemory-policy`.
+        used: Used memory without transient buffers.
+        data: The part of `used` that keys, values and their hash tables take.
+        keys: The number of keys.
+        expiring: The number of keys with a TTL.
+        counted: The usage that the server currently compares with `maxmemory`.
     """
 
     limit: int
@@ -38,25 +43,25 @@ class Memory:
 
     @property
     def refuses_writes(self) -> bool:
-        """Whether all of it is used, and the policy finds no key to delete."""
-        deletes = self.policy.startswith("allkeys-") or (self.policy.startswith("volatile-") and self.expiring > 0)
-        return not deletes and 0 < _FULL * self.limit <= self.counted
+        """Return whether memory is full and the policy has no key to evict."""
+        can_evict = self.policy.startswith("allkeys-") or (self.policy.startswith("volatile-") and self.expiring > 0)
+        return not can_evict and 0 < _FULL_RATIO * self.limit <= self.counted
 
 
 def memory_of(facts: Mapping[str, str], *, keys: int, expiring: int) -> Memory | None:
-    """What a server's INFO, as name → value, tells of it; None where it wasn't asked for. Raises ValueError."""
+    """Return the memory usage from INFO fields, or None without the `memory` section. Raises ValueError."""
     if "maxmemory" not in facts or "used_memory" not in facts:
         return None
 
     def total(*names: str) -> int:
         return sum(int(facts.get(name, "0")) for name in names)
 
-    used = total("used_memory") - total(*_FOR_A_MOMENT)
+    used = total("used_memory") - total(*_TRANSIENT_FIELDS)
     return Memory(
         limit=total("maxmemory"),
         policy=facts.get("maxmemory_policy", ""),
         used=max(0, used),
-        data=max(0, used - total(*_WITHOUT_KEYS) - EMPTY_DATASET_BYTES),
+        data=max(0, used - total(*_OVERHEAD_FIELDS) - EMPTY_DATASET_BYTES),
         keys=keys,
         expiring=expiring,
         counted=total("used_memory") - total("mem_not_counted_for_evict"),
@@ -64,9 +69,7 @@ def memory_of(facts: Mapping[str, str], *, keys: int, expiring: int) -> Memory |
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What a server tells of its disk: one that it can't write to has it refuse clients' writes (MISCONF).
-#
-# Pure, and light to import.
+# Persistence errors. A server that cannot write to its disk rejects writes with MISCONF.
 
 
 class DiskProblem(StrEnum):
@@ -79,10 +82,10 @@ class DiskProblem(StrEnum):
 
 
 def disk_trouble(facts: Mapping[str, str], *, snapshots: bool = True) -> str:
-    """What a server's INFO, as name → value, tells of its last write to its disk where that went wrong; else "".
+    """Return the `DiskProblem` if the INFO fields report a failed AOF write or RDB save, otherwise "".
 
-    `snapshots`: whether one that couldn't be written is a fault, also beside an append-only file. It is none where the
-    server isn't told to take any: then nothing is refused because of it.
+    `snapshots` selects whether a failed RDB save counts, with or without AOF. Pass False for a server that is not
+    configured to save, because it rejects no writes for that reason.
     """
     if facts.get("aof_enabled", "0") == "1" and facts.get("aof_last_write_status", "ok") != "ok":
         return DiskProblem.AOF_WRITE_FAILED
@@ -90,23 +93,24 @@ def disk_trouble(facts: Mapping[str, str], *, snapshots: bool = True) -> str:
 
 
 def trouble_of_heir(heir: str, primary: str) -> str:
-    """Why who would take over refuses writes that the primary takes now; "" where it refuses no more than that one.
+    """Return the disk problem of a switchover candidate (`heir`), or "" if the primary has one too.
 
-    Both as told by `disk_trouble`.
+    Both arguments are results of `disk_trouble`. A non-empty result means that the candidate would reject writes that
+    the primary accepts now.
     """
     return "" if primary else heir
 
 
 def kept_trouble(facts: Mapping[str, str]) -> str:
-    """The same of the file alone that a server starts from again: its append-only file where it has one."""
+    """Return `disk_trouble` for only the file that a restart loads: the AOF if it is enabled, otherwise the RDB."""
     return disk_trouble(facts, snapshots=facts.get("aof_enabled", "0") != "1")
 
 
 def log_trouble(facts: Mapping[str, str]) -> str:
-    """Why a server's append-only file, by its INFO, may not have all that it holds yet; "" where it has.
+    """Return why the AOF may not contain the whole dataset yet, or "" if it does.
 
-    One that is told to have such a file while it runs first writes all it holds into it, in a child: until that is done
-    there is none to start with.
+    After AOF is enabled at runtime, a child process first writes the whole dataset. Until it finishes, there is no AOF
+    to restart from.
     """
     if facts.get("aof_enabled", "0") != "1":
         return DiskProblem.AOF_DISABLED
@@ -114,46 +118,46 @@ def log_trouble(facts: Mapping[str, str]) -> str:
 
 
 def writes_log(facts: Mapping[str, str]) -> bool:
-    """Whether a server, by its INFO, writes all it holds into an append-only file just now, or is about to.
+    """Return whether AOF is enabled and a rewrite is running or scheduled.
 
-    It may be its first one, without which it would have nothing to start with. It doesn't tell: its word on the size of
-    the former file stays when that was given up.
+    The rewrite may be creating the first AOF, without which a restart has nothing to load. INFO cannot distinguish that
+    case, because it keeps reporting the size of an earlier, abandoned AOF.
     """
     rewrites = "1" in (facts.get("aof_rewrite_in_progress"), facts.get("aof_rewrite_scheduled"))
     return facts.get("aof_enabled", "0") == "1" and rewrites
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Release lines of servers: within one they read each other's data. Pure.
+# Minor versions. Servers of the same minor version can read each other's data.
 
-_LINE = re.compile(r"(\d+)\.(\d+)")
+_MINOR_VERSION = re.compile(r"(\d+)\.(\d+)")
 
 
 def line_of(version: str) -> str:
-    """The release line of a version: "9.1" of "9.1.2"; "" where it tells none."""
-    match = _LINE.match(version)
+    """Return the minor version, e.g. "9.1" for "9.1.2", or "" if `version` does not start with one."""
+    match = _MINOR_VERSION.match(version)
     return match[0] if match else ""
 
 
 def numbers_of(version: str) -> tuple[int, int] | None:
-    """The release line as numbers, (9, 1), which can be compared; None where the version tells none."""
-    match = _LINE.match(version)
+    """Return the minor version as a comparable tuple, e.g. (9, 1), or None if `version` does not start with one."""
+    match = _MINOR_VERSION.match(version)
     return (int(match[1]), int(match[2])) if match else None
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Settings of a server: how its file says them, and whether a running one has them. Pure, and light to import.
+# Settings: rendering valkey.conf directives and comparing them with `CONFIG GET`.
 
-#: How much may wait for clients, by their kind.
+#: The setting that limits output buffers by client class.
 BUFFERS = "client-output-buffer-limit"
-#: Settings whose value is several words in the server's file, so that it can't be put in quotes as a whole.
+#: Settings that take several arguments in valkey.conf, so their value must not be quoted as a whole.
 SEVERAL_WORDS = frozenset({"bind", "save", BUFFERS, "latency-tracking-info-percentiles"})
-#: What the letter A stands for in `notify-keyspace-events`.
+#: The event classes that `A` stands for in `notify-keyspace-events`.
 _ALL_EVENTS = "g$lshzxetd"
 
 
 def directive(name: str, value: str) -> str:
-    """The line of valkey.conf. Whatever the value is, the line is one directive with one value and nothing else."""
+    """Return the valkey.conf line for a setting. The value is quoted and escaped, except for `SEVERAL_WORDS`."""
     if name in SEVERAL_WORDS and value:
         return f"{name} {value}"
     escaped = value.replace("\\", "\\\\").replace('"', '\\"')
@@ -161,46 +165,43 @@ def directive(name: str, value: str) -> str:
 
 
 def same_value(name: str, declared: str, found: str) -> bool:
-    """Whether a server that tells `found` has the declared value, which is written as it would tell it.
+    """Return whether `found`, from `CONFIG GET`, equals `declared`, which must use the same units.
 
-    For the settings with a grammar of their own: whatever order and spelling the server prefers.
+    Settings with their own syntax are normalized first, because the server may reorder or respell them.
     """
-    reading = _READINGS.get(name)
-    return declared == found if reading is None else reading(declared) == reading(found)
+    normalize = _READINGS.get(name)
+    return declared == found if normalize is None else normalize(declared) == normalize(found)
 
 
 def differing(declared: Mapping[str, str], found: Mapping[str, str]) -> dict[str, str]:
-    """The declared settings, with their declared values, that a server which tells `found` doesn't have.
-
-    One that it doesn't tell at all differs.
-    """
+    """Return the entries of `declared` whose value in `found` is different or missing."""
     return {
         name: value for name, value in declared.items() if name not in found or not same_value(name, value, found[name])
     }
 
 
 def pairs_of(reply: list[object]) -> dict[str, str]:
-    """The answer to CONFIG GET: name → value."""
+    """Convert a `CONFIG GET` reply to a map from name to value."""
     texts = [part.decode(errors="replace") if isinstance(part, bytes) else str(part) for part in reply]
     return dict(zip(texts[::2], texts[1::2], strict=True))
 
 
-def _events(value: str) -> object:
+def _parse_events(value: str) -> object:
     return frozenset(value.replace("A", _ALL_EVENTS))
 
 
-def _buffers(value: str) -> object:
+def _parse_buffers(value: str) -> object:
     words = value.replace("slave", "replica").split()
-    return {words[at]: words[at + 1 : at + 4] for at in range(0, len(words), 4)}
+    return {words[i]: words[i + 1 : i + 4] for i in range(0, len(words), 4)}
 
 
-def _numbers(value: str) -> object:
+def _parse_numbers(value: str) -> object:
     return [float(word) for word in value.split()]
 
 
 _READINGS: dict[str, Callable[[str], object]] = {
-    "notify-keyspace-events": _events,
-    BUFFERS: _buffers,
-    "latency-tracking-info-percentiles": _numbers,
+    "notify-keyspace-events": _parse_events,
+    BUFFERS: _parse_buffers,
+    "latency-tracking-info-percentiles": _parse_numbers,
     "save": str.split,
 }

@@ -12,7 +12,7 @@ from valkeyctl.dataplane.errors import InvalidSlots
 from valkeyctl.dataplane.slots import Layout, uncovered
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What is declared, and where its members are: members, endpoints, the specification of one instance.
+# Members, endpoints and the spec.
 
 MAX_SHARDS = 128
 MAX_REPLICAS = 5
@@ -22,7 +22,7 @@ BUS_PORT = 16379
 
 @dataclass(frozen=True, order=True)
 class Member:
-    """One place in an instance: the Pod `<instance>-s<shard>-<ordinal>`. Says nothing about its role."""
+    """The identity of the Pod `<instance>-s<shard>-<ordinal>`, independent of its role."""
 
     shard: int
     ordinal: int
@@ -33,11 +33,15 @@ class Member:
 
 @dataclass(frozen=True)
 class Endpoint:
-    """Where a member is now, as Kubernetes says.
+    """The current network location of a member, according to Kubernetes.
 
-    `pod` names the Pod, `host` is the DNS name that its server announces, `address` the Pod's IP at this moment, `port`
-    and `bus_port` the ports for clients and for the cluster bus.
-    `leaving`: the Pod is to go, and its server serves on until a replica has its data.
+    Attributes:
+        pod: The Pod name.
+        host: The DNS name that the server announces.
+        address: The current Pod IP.
+        port: The client port.
+        bus_port: The cluster bus port.
+        leaving: The Pod is about to be replaced; its server keeps serving until a replica has its data.
     """
 
     member: Member
@@ -50,19 +54,19 @@ class Endpoint:
 
     @property
     def instance(self) -> str:
-        """The name of its instance, as the Pod of a cluster's member has it."""
+        """Return the instance name, derived from the Pod name of a cluster member."""
         return self.pod.removesuffix(f"-{self.member}")
 
 
 @dataclass(frozen=True)
 class Address:
-    """A server by the DNS name (or IP address) and the port that somebody else knows it under. Never connected to."""
+    """The DNS name or IP address and the port under which another process knows a server. Never connected to."""
 
     host: str
     port: int = CLIENT_PORT
 
     def is_same(self, other: Address) -> bool:
-        """Whether both name the same place; names don't depend on their case."""
+        """Return whether both addresses are equal, ignoring case and a trailing dot."""
         return self.port == other.port and self.host.rstrip(".").lower() == other.host.rstrip(".").lower()
 
     def __str__(self) -> str:
@@ -70,16 +74,18 @@ class Address:
 
 
 Directory = Callable[[], Mapping[Member, Endpoint]]
-"""The Pods of the instance that exist now and have an address; asked anew on every call."""
+"""Discovery: a function that returns the endpoints of the instance's Pods that currently have an IP."""
 
 
 @dataclass(frozen=True)
 class Migration:
-    """How slots are moved from shard to shard.
+    """Options for slot migration.
 
-    `max_parallel` shards give slots away at a time. `method`: "atomic" lets the servers do it (Valkey 9.0 and newer),
-    "keys" sends keys in batches, "auto" takes the first where both servers can. `pipeline` is how many keys such a
-    batch has at most; it has fewer where they are large.
+    Attributes:
+        max_parallel: The maximum number of source shards at a time.
+        method: "atomic" uses `CLUSTER MIGRATESLOTS` (Valkey 9.0 and later), "keys" uses `MIGRATE` in batches, and
+            "auto" uses "atomic" if both servers support it.
+        pipeline: The maximum number of keys per `MIGRATE` batch. Batches of large keys are smaller.
     """
 
     max_parallel: int = 16
@@ -89,41 +95,32 @@ class Migration:
 
 @dataclass(frozen=True)
 class Spec:
-    """The declared state of one instance.
+    """The desired state of one cluster: `shards` * (1 + `replicas`) members.
 
-    `shards` times (1 + `replicas`) members; `layout` gives each shard its slots.
-
-    `explicit` says that a person declared the layout, so that it has to be met to the slot. Otherwise it is a proposal
-    for slots that nobody owns yet, and any assignment of all slots within one of equal that is found is kept.
-
-    `formed` says that the instance has been Ready before: slots whose every copy is gone may then have held data.
-    `accept_data_loss` is a person's consent to give such slots to empty nodes.
-
-    `node_timeout_ms` is the `cluster-node-timeout` that the servers are configured with. When it is known, a new
-    cluster serves at once, where it otherwise waits for that time (at most 5 s), and a timeout that was changed live is
-    set back. None leaves it alone.
-
-    `persistent` says that the members have volumes: empty disks on every one of them are then no fresh start but a
-    loss, where without volumes it is what is left when all Pods have gone.
-
-    `takeover_after_s` is a person's consent, given beforehand, to what is left when a majority of the primaries is gone
-    for good, or has been silent for so many seconds: the best copy of each lost shard takes over without an election.
-    Whoever is silent may be alive elsewhere and serve; what it took since is lost then. None: never.
-
-    `primaries` gives, by shard, the ordinal of the member that is to have the primary's role: it is moved there as soon
-    as that member is in sync. Shards that it doesn't name keep theirs wherever it is.
-
-    `leaving` are members that exist and aren't declared any more. What slots their shards own goes to the declared
-    shards; then they are forgotten, and empty nodes that know nobody.
-
-    `may_move` is a person's consent to move slots between shards that are alive: who has it has seen where to. Without
-    it only moves that were begun are brought to an end. `migration` says how it is done.
-
-    `slots_stay`: for now the goal is that each slot stays with the shard that has it; those without an owner go where
-    they are declared. So it is until new Pods have brought what slots need to move: one version, or more memory.
-
-    `no_room`: declared members find no room while others leave. These then give their slots to a primary without a
-    replica, too: it may get one only when they have gone.
+    Attributes:
+        layout: The slots of each shard.
+        explicit: The user specified `layout`, so it must be matched exactly. Otherwise it is only a proposal for
+            unowned slots, and any existing full assignment whose shard sizes differ by at most one slot is kept.
+        formed: The instance has been Ready before, so slots without any remaining copy may have held data.
+        accept_data_loss: The user allows assigning such slots to empty nodes.
+        node_timeout_ms: The configured `cluster-node-timeout`. If set, a new cluster serves immediately instead of
+            after that timeout (at most 5 s), and runtime changes to the timeout are reverted. None leaves it alone.
+        persistent: The members have PVCs. If all of them are empty, data was lost; without PVCs, that is the normal
+            result of replacing all Pods.
+        takeover_after_s: The user allows `CLUSTER FAILOVER TAKEOVER` on the best replica of each lost shard once a
+            majority of the primaries is permanently gone or has been unreachable for this many seconds. An unreachable
+            primary may still be serving, and the writes that it accepted are then lost. None means never.
+        primaries: The ordinal of the desired primary, by shard. A switchover happens once that member is in sync. Other
+            shards keep their current primary.
+        leaving: Members that exist but are being scaled in. The slots of removed shards migrate to the remaining
+            shards; then the members are reset and forgotten.
+        may_move: The user has seen the target layout and allows slot migration between live shards. If false, only
+            migrations that have already started are finished.
+        migration: How slots are migrated.
+        slots_stay: Keep every owned slot in its current shard for now, and assign only unowned slots. Used until a
+            rollout has provided what the migration needs: a single version, or more memory.
+        no_room: New members cannot be scheduled until the leaving ones are gone. Leaving shards may then migrate slots
+            to a primary that has no replica yet.
     """
 
     instance: str
@@ -159,67 +156,66 @@ class Spec:
 
     @cached_property
     def members(self) -> tuple[Member, ...]:
-        """Every declared member, by shard and ordinal."""
+        """Return the desired members, ordered by shard and ordinal."""
         return tuple(Member(s, o) for s in range(self.shards) for o in range(self.replicas + 1))
 
     @cached_property
     def everybody(self) -> tuple[Member, ...]:
-        """The declared members, and those that are leaving."""
+        """Return the desired members followed by the leaving ones."""
         return self.members + self.leaving
 
     @cached_property
     def leaving_shards(self) -> tuple[int, ...]:
-        """The shards that are leaving, by number."""
+        """Return the sorted indexes of the shards that are being removed."""
         return tuple(sorted({member.shard for member in self.leaving} - set(range(self.shards))))
 
     @cached_property
     def span(self) -> int:
-        """How many shards there are, counted up to the last one that is leaving; some in between may have gone."""
+        """Return the highest shard index plus one, including leaving shards. Some indexes in between may be unused."""
         return max((self.shards, *(shard + 1 for shard in self.leaving_shards)))
 
     def shard_members(self, shard: int) -> tuple[Member, ...]:
-        """The declared members of one shard, by ordinal; of a shard that is leaving, those that exist."""
+        """Return the desired members of a shard by ordinal or, for a leaving shard, its existing members."""
         if shard >= self.shards:
             return tuple(member for member in self.leaving if member.shard == shard)
         return tuple(Member(shard, o) for o in range(self.replicas + 1))
 
 
 def pod_name(instance: str, member: Member) -> str:
-    """The name of a member's Pod: `<instance>-s<shard>-<ordinal>`."""
+    """Return the name of a member's Pod: `<instance>-s<shard>-<ordinal>`."""
     return f"{instance}-{member}"
 
 
 def member_of_host(instance: str, host: str) -> Member | None:
-    """The member whose Pod announces `host` as its DNS name; None when the name isn't one of this instance's Pods.
+    """Return the member whose Pod has the DNS name `host`, or None if it is not a Pod name of this instance.
 
-    Only the first label is looked at; whether the rest fits is the caller's to judge. The member found may be one that
-    isn't declared (any more).
+    Checks only the first label; the caller must check the domain. The member may not be in the spec.
     """
     match = re.fullmatch(rf"{re.escape(instance)}-s(\d+)-(\d+)", host.split(".", 1)[0])
     return Member(int(match[1]), int(match[2])) if match else None
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# How messages name a server, count, and are kept short. Imports nothing heavy: agents need it early (ADR 0011).
+# Formatting helpers for messages. They import nothing heavy, because agents need them early (ADR 0011).
 
-_LONGEST = 240
+_MAX_LINE_LENGTH = 240
 
 
 def where(endpoint: Endpoint) -> str:
-    """How messages name a server: its Pod and its address."""
+    """Return the Pod name and address that identify a server in messages."""
     return f"{endpoint.pod} ({endpoint.address}:{endpoint.port})"
 
 
 def so_many(count: int, thing: str) -> str:
-    """`1 step`, `2 steps`. Pure."""
+    """Format a count with its noun: `1 step`, `2 steps`."""
     return f"{count} {thing}{'' if count == 1 else 's'}"
 
 
-def one_line(text: str, longest: int = _LONGEST) -> str:
-    """The text in one line, and of a long one as many whole words as fit. Pure."""
+def one_line(text: str, longest: int = _MAX_LINE_LENGTH) -> str:
+    """Collapse `text` to one line. Beyond `longest` characters, cut it at a word boundary and add an ellipsis."""
     line = " ".join(text.split())
     if len(line) <= longest:
         return line
-    # What has no spaces can only be cut anywhere.
+    # Text without spaces is cut mid-word.
     words = line[: longest + 1].rpartition(" ")[0] or line[:longest]
     return f"{words.rstrip(',;: ')} …"

@@ -12,16 +12,16 @@ from valkeyctl.dataplane.slots import EMPTY, SlotSet
 from valkeyctl.dataplane.steps import Action, CompletedStep, Wait
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What a plan says, whatever it is about: all is done, a person is needed, or one round of steps to take now.
+# Plan types shared by all topologies.
 
 IS_REPLACED = "its Pod is replaced, once a replica has its data"
-"""What is waited for where a server's endpoint is `leaving`."""
+"""The text of the wait for a member whose endpoint is `leaving`."""
 
 
 class Planned(Protocol):
-    """A step of any kind: a frozen record that knows where it is carried out and describes itself.
+    """A plan step of any topology: an immutable record with a target member and a description.
 
-    `steps.AtMember` has all but the description, and says what the two times mean.
+    See `steps.AtMember` for `settles_in_s` and `sure_in_s`.
     """
 
     settles_in_s: ClassVar[float]
@@ -29,11 +29,11 @@ class Planned(Protocol):
 
     @property
     def member(self) -> Member:
-        """Where it is carried out."""
+        """Return the member that the step is applied to."""
         ...
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description, for display only."""
         ...
 
     def completed(self) -> CompletedStep:
@@ -48,14 +48,18 @@ StepT = TypeVar("StepT", bound=Planned)
 
 @dataclass(frozen=True)
 class Done:
-    """The declared state is reached, on every node."""
+    """The plan when every node is in the desired state."""
 
 
 @dataclass(frozen=True)
 class Blocked:
-    """Nothing is left that may be done: `reason` says why in a sentence, `remedy` what a person can do.
+    """The plan when no safe step is left and the user must act.
 
-    `passes_in_s`: somebody else may put it right by then, without a person.
+    Attributes:
+        reason: Why the reconcile cannot continue.
+        remedy: What the user can do.
+        members: The affected members.
+        passes_in_s: Seconds within which another process may resolve the problem without the user.
     """
 
     reason: str
@@ -66,9 +70,9 @@ class Blocked:
 
 @dataclass(frozen=True)
 class Round(Generic[StepT]):
-    """What to do now, and what to wait for. Any part of it may be carried out and the rest left: that is safe.
+    """The plan for one pass: steps to apply now and conditions to wait for. Applying any subset is safe.
 
-    `blocked` is what will be left for a person when all else is done.
+    `blocked` is the problem that will remain for the user after everything else is done.
     """
 
     actions: tuple[StepT, ...]
@@ -76,7 +80,7 @@ class Round(Generic[StepT]):
     blocked: Blocked | None = None
 
     def describe(self) -> tuple[str, ...]:
-        """One line for a person per step."""
+        """Return one line per action and wait, for display only."""
         return tuple(step.describe() for step in (*self.actions, *self.waits))
 
 
@@ -97,10 +101,13 @@ class PlanLine:
 
 @dataclass
 class Gathered(Generic[StepT]):
-    """What the rules of a plan found, filled by one rule after the other.
+    """A collector for the results of a planner's rules.
 
-    `actions` can be taken now. `waits` are for what comes about by itself. `symptoms` go away when all else is right,
-    so they keep nobody waiting who is blocked. `problems` are for a person.
+    Attributes:
+        actions: Steps that can be applied now.
+        waits: Conditions that will be reached without a command.
+        symptoms: Conditions that follow once everything else is fixed. Unlike waits, they do not delay `Blocked`.
+        problems: Problems that the user must resolve.
     """
 
     actions: list[StepT] = field(default_factory=list[StepT])
@@ -109,23 +116,23 @@ class Gathered(Generic[StepT]):
     problems: list[Blocked] = field(default_factory=list[Blocked])
 
     def do(self, step: StepT) -> None:
-        """A step that can be taken now."""
+        """Add a step that can be applied now."""
         self.actions.append(step)
 
     def wait(self, member: Member, what: str, reason: WaitReason = WaitReason.OTHER) -> None:
-        """Something that comes about by itself."""
+        """Add a condition that will be reached without a command."""
         self.waits.append(Wait(member, what, reason))
 
     def symptom(self, member: Member, what: str, reason: WaitReason = WaitReason.OTHER) -> None:
-        """Something that goes away when all else is right."""
+        """Add a condition that follows once everything else is fixed."""
         self.symptoms.append(Wait(member, what, reason))
 
     def refuse(self, reason: str, remedy: str, *members: Member) -> None:
-        """Something for a person."""
+        """Add a problem that the user must resolve."""
         self.problems.append(Blocked(reason, remedy, members))
 
     def plan(self) -> Plan[StepT]:
-        """What follows from all that was found: Blocked only when nothing else is left to do or to wait for."""
+        """Return the plan for the collected results. It is `Blocked` only if no action or wait is left."""
         blocked = together(self.problems) if self.problems else None
         if self.actions or self.waits:
             return Round(tuple(self.actions), tuple(self.waits), blocked)
@@ -135,7 +142,7 @@ class Gathered(Generic[StepT]):
 
 
 def together(problems: Iterable[Blocked]) -> Blocked:
-    """Several problems as one, each reason, remedy and member once."""
+    """Merge several problems into one, without duplicates."""
     distinct = list(dict.fromkeys(problems))
     members = sorted({member for problem in distinct for member in problem.members})
     remedies = dict.fromkeys(problem.remedy for problem in distinct if problem.remedy)
@@ -144,14 +151,14 @@ def together(problems: Iterable[Blocked]) -> Blocked:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What the rules of a plan found, collected.
+# The collector of the cluster planner.
 
 
 @dataclass
 class PlanBuilder(Gathered[Action]):
-    """Filled by one rule after the other, in the order of the plan.
+    """A collector for the results of the cluster rules.
 
-    `to_move` are the slots that are with another living shard than they are to be.
+    `to_move` holds the slots that must still migrate between live shards.
     """
 
     to_move: SlotSet = EMPTY

@@ -15,7 +15,7 @@ from valkeyctl.dataplane.model import Directory, Endpoint, Member, where
 from valkeyctl.dataplane.view import Absent, Unreachable, Why
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Do the same for many members at once, bounded in number and in time.
+# Parallel calls with a concurrency limit and a timeout.
 
 Key = TypeVar("Key")
 Result = TypeVar("Result")
@@ -29,11 +29,11 @@ def fan_out(
     timeout_s: float,
     late: Callable[[Key], Result],
 ) -> Mapping[Key, Result]:
-    """`work(key)` for every key, at most `max_parallel` at a time; the results by key, in the order of the keys.
+    """Call `work(key)` for every key, at most `max_parallel` at a time, and return the results in key order.
 
-    `work` must not raise. Each key has `timeout_s` from its own start; whoever takes longer is given up and gets the
-    result `late(key)`, and its thread is left behind (a daemon, which `late` should help to its end, by closing what it
-    waits for), so that one silent server holds up neither the others nor the end of the process.
+    `work` must not raise. Each call has `timeout_s` from its own start. After that, its result is `late(key)` and its
+    daemon thread is abandoned, so one unresponsive server delays neither the other calls nor process exit. `late`
+    should unblock that thread, e.g. by closing its connection.
     """
     wanted = list(keys)
     waiting, started, done = deque(wanted), dict[Key, float](), dict[Key, Result]()
@@ -48,7 +48,7 @@ def fan_out(
                 started[key] = time.monotonic()
             result = work(key)
             with lock:
-                if key in done:  # given up meanwhile, and another thread took this one's place
+                if key in done:  # timed out, and another worker has replaced this one
                     return
                 done[key] = result
                 lock.notify()
@@ -61,8 +61,8 @@ def fan_out(
     with lock:
         while len(done) < len(wanted):
             now = time.monotonic()
-            running = {key: began for key, began in started.items() if key not in done}
-            for key in [key for key, began in running.items() if now - began >= timeout_s]:
+            running = {key: start_time for key, start_time in started.items() if key not in done}
+            for key in [key for key, start_time in running.items() if now - start_time >= timeout_s]:
                 done[key] = late(key)
                 del running[key]
                 if waiting:
@@ -73,75 +73,78 @@ def fan_out(
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Connections that outlive one observation, so that a converge connects to each member once.
+# Connections that outlive an observation, so that a reconcile connects to each member only once.
 
 
 class ConnectionPool:
-    """At most one open connection per member, opened when first needed and after every failure. A context manager."""
+    """A context manager with at most one connection per member, opened on first use and reopened after a failure."""
 
     def __init__(self, dialer: Dialer, *, timeout_s: float, max_parallel: int) -> None:
-        """`timeout_s` bounds connecting, each answer, and all that is done with one member in one call of `each`."""
+        """Create an empty pool. `timeout_s` limits connecting, each reply, and one member's whole part of `each`."""
         self._dialer = dialer
         self._timeout_s = timeout_s
         self._max_parallel = max_parallel
         self._idle: dict[Member, Session] = {}
         self._busy: dict[Member, Session] = {}
         self._lock = threading.Lock()
-        self._patient: dict[int, ConnectionPool] = {}
+        self._slow_pools: dict[int, ConnectionPool] = {}
 
     @property
     def credentials(self) -> Credentials:
-        """Who we are to the servers: a server that sends keys to another has to say so too."""
+        """Return the dialer's credentials, which `MIGRATE` needs to authenticate to its target."""
         return self._dialer.credentials
 
     def patient(self, timeout_s: float, lane: int = 0) -> ConnectionPool:
-        """Links to the same members for what takes its time; opened at the first call, closed with these.
+        """Return a child pool for slow commands. It is created on first use and closed with this pool.
 
-        Each `lane` has connections of its own, for what a server does one by one for a connection.
+        Each `lane` has its own connections, for commands that a server runs serially per connection. Only the first
+        call for a lane sets `timeout_s`.
         """
         with self._lock:
-            if lane not in self._patient:
-                self._patient[lane] = ConnectionPool(self._dialer, timeout_s=timeout_s, max_parallel=self._max_parallel)
-            return self._patient[lane]
+            if lane not in self._slow_pools:
+                self._slow_pools[lane] = ConnectionPool(
+                    self._dialer, timeout_s=timeout_s, max_parallel=self._max_parallel
+                )
+            return self._slow_pools[lane]
 
     def each(
         self,
         endpoints: Mapping[Member, Endpoint],
         talk: Callable[[Session], Result],
     ) -> Mapping[Member, Result | errors.ValkeyctlError]:
-        """Talk with all the members at once: what `talk` returns for each, or the error that it raised.
+        """Call `talk` for all members in parallel and return each member's result or the error that it raised.
 
-        A connection that failed in any way is closed and opened again at the next call.
+        A connection that failed is closed, and reopened by the next call.
         """
 
         def one(member: Member) -> Result | errors.ValkeyctlError:
             try:
-                session = self._take(endpoints[member])
+                session = self._acquire(endpoints[member])
             except errors.ValkeyctlError as e:
                 return e
             try:
                 result = talk(session)
             except errors.ValkeyctlError as e:
-                self._end(session)
+                self._discard(session)
                 return e
-            self._put_back(session)
+            self._release(session)
             return result
 
         def late(member: Member) -> errors.ValkeyctlError:
-            self._give_up(member)
+            self._abort(member)
             return errors.NoAnswer(f"no answer within {self._timeout_s:g} s", where=where(endpoints[member]))
 
         return fan_out(endpoints, one, max_parallel=self._max_parallel, timeout_s=self._timeout_s, late=late)
 
     def close(self) -> None:
-        """Hang up everywhere."""
+        """Close all connections, including those of the child pools."""
         with self._lock:
             sessions = [*self._idle.values(), *self._busy.values()]
             self._idle.clear()
             self._busy.clear()
-            patient, self._patient = self._patient, {}
-        for links in patient.values():
-            links.close()
+            slow_pools, self._slow_pools = self._slow_pools, {}
+        for pool in slow_pools.values():
+            pool.close()
         for session in sessions:
             session.close()
 
@@ -151,7 +154,7 @@ class ConnectionPool:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _take(self, endpoint: Endpoint) -> Session:
+    def _acquire(self, endpoint: Endpoint) -> Session:
         with self._lock:
             session = self._idle.pop(endpoint.member, None)
         if session is not None and session.endpoint != endpoint:
@@ -163,17 +166,17 @@ class ConnectionPool:
             self._busy[endpoint.member] = session
         return session
 
-    def _put_back(self, session: Session) -> None:
-        """Keep a session for the next call, unless its talk was given up: another may then be in its place."""
+    def _release(self, session: Session) -> None:
+        """Keep a session for reuse, or close it if it timed out: a newer session may have replaced it."""
         with self._lock:
-            mine = self._is_current(session)
-            if mine:
+            is_current = self._is_current(session)
+            if is_current:
                 self._idle[session.endpoint.member] = self._busy.pop(session.endpoint.member)
-        if not mine:
+        if not is_current:
             session.close()
 
-    def _end(self, session: Session) -> None:
-        """Close a session whose talk failed, and no other: of one that was given up before, another is in its place."""
+    def _discard(self, session: Session) -> None:
+        """Close a failed session without removing a newer session that replaced it after a timeout."""
         with self._lock:
             if self._is_current(session):
                 del self._busy[session.endpoint.member]
@@ -182,8 +185,8 @@ class ConnectionPool:
     def _is_current(self, session: Session) -> bool:
         return self._busy.get(session.endpoint.member) is session
 
-    def _give_up(self, member: Member) -> None:
-        """Close the session of a member that gives no answer; whoever talks on it hears of that."""
+    def _abort(self, member: Member) -> None:
+        """Close the session of a member that timed out, which makes the thread that uses it fail."""
         with self._lock:
             session = self._busy.pop(member, None)
         if session is not None:
@@ -191,18 +194,18 @@ class ConnectionPool:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Keeps an eye on members over many looks: their addresses, who rests, and since when each has been missing.
+# Repeated observation: cached discovery, backoff after timeouts, and the duration of outages.
 
 DIRECTORY_S, DIRECTORY_WHEN_MISSING_S = 0.5, 0.2
-"""How long the list of Pods may be used again, so that fast rounds don't ask the API server fifty times a second."""
+"""How long discovery results are cached, so that fast passes do not query the API server 50 times a second."""
 SILENCE_S = 2.0
-"""How long a member that didn't answer in time isn't asked again, so that the rounds of all others stay short."""
+"""How long a member is skipped after a timeout, so that it does not slow down every pass."""
 
 NodeT = TypeVar("NodeT")
 
 
 class MemberTracker(Generic[NodeT]):
-    """Looks at members of any kind again and again. Not for several threads."""
+    """An observer that tracks the members of any topology across passes. Not thread-safe."""
 
     def __init__(
         self,
@@ -211,37 +214,40 @@ class MemberTracker(Generic[NodeT]):
         *,
         missing_since: Mapping[Member, float] | None = None,
     ) -> None:
-        """`ask` observes once, over the endpoints that it is given; it has an outcome for every member that counts.
+        """Create a tracker.
 
-        `missing_since`: since when (by the monotonic clock) the caller knows members to be silent, without a break,
-        that are still so at the first look.
+        Args:
+            directory: Discovers the endpoints.
+            ask: Observes the given endpoints once and returns an outcome for every relevant member.
+            missing_since: The monotonic time since which the caller knows members to be continuously missing. Applies
+                to those that are still missing in the first observation.
         """
         self._directory = directory
         self._ask = ask
         self._missing_since = dict(missing_since or {})
-        self._silent: dict[Member, tuple[Unreachable, float]] = {}
+        self._timed_out: dict[Member, tuple[Unreachable, float]] = {}
         self._loading: dict[Member, float] = {}
-        self._asked_at = float("-inf")
+        self._discovered_at = float("-inf")
         self.endpoints: Mapping[Member, Endpoint] = {}
 
     def look(self) -> Mapping[Member, NodeT | Unreachable | Absent]:
-        """One look at all members, those that are missing with the seconds since when. Raises what `directory` does."""
+        """Observe all members once and set `for_s` on the missing ones. Raises what `directory` raises."""
         now = time.monotonic()
-        if now - self._asked_at >= (DIRECTORY_WHEN_MISSING_S if self._missing_since else DIRECTORY_S):
-            self.endpoints, self._asked_at = self._directory(), now
-        resting = {
+        if now - self._discovered_at >= (DIRECTORY_WHEN_MISSING_S if self._missing_since else DIRECTORY_S):
+            self.endpoints, self._discovered_at = self._directory(), now
+        skipped = {
             member: outcome
-            for member, (outcome, until) in self._silent.items()
+            for member, (outcome, until) in self._timed_out.items()
             if now < until and self.endpoints.get(member) == outcome.endpoint
         }
-        seen = self._ask({member: at for member, at in self.endpoints.items() if member not in resting})
-        self._silent = {member: rest for member, rest in self._silent.items() if member in resting}
-        for member, outcome in seen.items():
+        observed = self._ask({member: endpoint for member, endpoint in self.endpoints.items() if member not in skipped})
+        self._timed_out = {member: entry for member, entry in self._timed_out.items() if member in skipped}
+        for member, outcome in observed.items():
             if isinstance(outcome, Unreachable) and outcome.why is Why.NO_ANSWER:
-                self._silent[member] = (outcome, time.monotonic() + SILENCE_S)
-        return {member: self._with_time(member, outcome) for member, outcome in {**seen, **resting}.items()}
+                self._timed_out[member] = (outcome, time.monotonic() + SILENCE_S)
+        return {member: self._with_duration(member, outcome) for member, outcome in {**observed, **skipped}.items()}
 
-    def _with_time(self, member: Member, outcome: NodeT | Unreachable | Absent) -> NodeT | Unreachable | Absent:
+    def _with_duration(self, member: Member, outcome: NodeT | Unreachable | Absent) -> NodeT | Unreachable | Absent:
         if not isinstance(outcome, Absent | Unreachable):
             self._missing_since.pop(member, None)
             return outcome
@@ -250,6 +256,7 @@ class MemberTracker(Generic[NodeT]):
         if isinstance(outcome, Unreachable) and outcome.why is Why.LOADING:
             self._loading[member] = now
         else:
-            # Who loaded was about to come back: whoever counted that as silence would go on without its data.
+            # A loading server is about to return. Counting that time as an outage could trigger a failover without its
+            # data.
             since = max(since, self._loading.get(member, since))
         return replace(outcome, for_s=now - since)

@@ -1,4 +1,8 @@
-"""The generic reconcile loop: observe, plan, apply, and repeat."""
+"""The generic reconcile loop: observe, plan, apply, and repeat.
+
+A topology supplies its own behavior as a `Work`. The cluster topology has a separate loop in `cluster.reconcile`,
+because its slot migrations run asynchronously across passes.
+"""
 
 from __future__ import annotations
 
@@ -12,61 +16,56 @@ from valkeyctl.dataplane.model import so_many
 from valkeyctl.dataplane.plan import Blocked, Done, Plan, Round, StepT
 from valkeyctl.dataplane.progress import Progress, ProgressEmitter
 
-# Observe → plan → take the steps → observe again, for whatever can be observed and planned.
-#
-# What is specific to a topology is its `Work`: how it looks, decides and acts. The cluster has a loop of its own
-# (`converge`), since its moves of slots go on beside it and end later.
-
 READY = "Ready: Valkey is in the declared state"
 FASTEST_S = 0.02
 SLOWEST_S = 0.25
 SLOWER = 1.3
-"""By how much each pause is longer than the one before while nothing changes: a look is work for everybody."""
+"""The backoff factor between passes while the plan is unchanged, because each observation loads every server."""
 SETTLE_S = 2.0
-"""For how long a plan has to stay blocked before it is believed: elections and restarts pass through odd states."""
+"""How long a plan must stay blocked before the loop fails. Elections and restarts cause transient states."""
 TRIES = 5
-"""How often one and the same step may fail with a server's error before the loop calls itself blocked by it."""
+"""How often a server may reject the same step before the loop stops retrying it."""
 
 ViewT = TypeVar("ViewT")
 
 
 @dataclass
 class Pace:
-    """How often a loop looks: again at once after a change, and ever less often while nothing happens."""
+    """The polling interval of a loop: short after a change, with exponential backoff while nothing changes."""
 
     pause_s: float = FASTEST_S
 
     def pause(self, deadline: float, *, changed: bool) -> None:
-        """Sleep until the next look is due, or until `deadline` by the monotonic clock."""
+        """Sleep until the next pass is due, but not beyond the monotonic time `deadline`."""
         self.pause_s = FASTEST_S if changed else min(SLOWEST_S, self.pause_s * SLOWER)
         time.sleep(max(0.0, min(self.pause_s, deadline - time.monotonic())))
 
 
 class Work(Protocol[ViewT, StepT]):
-    """What a loop is about. It knows its specification, its members' addresses and how to reach them."""
+    """The topology-specific part of a reconcile, which holds the spec, discovery and connections."""
 
     @property
     def name(self) -> str:
-        """What is brought about, for messages: the instance's name."""
+        """Return the instance name, for messages."""
         ...
 
     def look(self) -> ViewT:
-        """One observation, bounded in time. Members that can't be observed are part of it, and raise nothing."""
+        """Observe all members within a bounded time. Unreachable members are part of the result, not errors."""
         ...
 
     def decide(self, view: ViewT) -> Plan[StepT]:
-        """What to do next. Pure, and Done at the goal."""
+        """Return the next plan, which is `Done` in the desired state. Pure."""
         ...
 
     def carry_out(self, todo: Sequence[StepT]) -> Mapping[StepT, errors.ValkeyctlError]:
-        """Take steps; returns those that failed, each with its error. Taking one that took effect before is no error.
+        """Apply the steps and return the failed ones with their errors. Repeating an applied step is not an error.
 
-        Where a step fails with `errors.Unreachable` it may have taken effect nevertheless: the next look tells.
+        A step that failed with `errors.Unreachable` may still have taken effect; the next observation shows that.
         """
         ...
 
     def summarize(self, view: ViewT) -> str:
-        """Where things stand, in a few words for a person."""
+        """Return a short summary of the observed state, for display."""
         ...
 
 
@@ -78,13 +77,15 @@ def run(
     may_go_on: Callable[[], None],
     settle_s: float = SETTLE_S,
 ) -> ViewT:
-    """Go on until the plan is Done; returns the observation that shows it.
+    """Reconcile until the plan is `Done` and return the final observation.
 
-    Idempotent and resumable: killed at any point, the next run finishes. Writes nothing when all is right already.
-    `may_go_on` is called before every look and before the steps of every round, and raises to stop there. `progress` is
-    called on each change. Raises `errors.Blocked` when a plan stays blocked for `settle_s` or when only steps are left
-    that servers refuse again and again, `errors.DeadlineExceeded` after `deadline_s` seconds, or what `may_go_on` and
-    `work.look` raise; all that could be done was done before.
+    Idempotent and resumable: if the process is killed at any point, the next run finishes the work. Writes nothing in
+    the desired state. `progress` is called on each change. `may_go_on` is called before each observation and before
+    applying steps, and stops the loop by raising. Errors from it and from `work.look` propagate.
+
+    Raises:
+        errors.Blocked: The plan stayed blocked for `settle_s` seconds, or all remaining steps exhausted their retries.
+        errors.DeadlineExceeded: `deadline_s` seconds have passed.
     """
     return _Run(work, may_go_on, ProgressEmitter(progress), time.monotonic() + deadline_s, settle_s).until_done()
 
@@ -104,59 +105,59 @@ class _Run(Generic[ViewT, StepT]):
     pace: Pace = field(default_factory=Pace)
 
     def until_done(self) -> ViewT:
-        last: Plan[StepT] | None = None
+        previous_plan: Plan[StepT] | None = None
         while True:
             self.may_go_on()
             view = self.work.look()
-            what = self.work.decide(view)
-            if isinstance(what, Done):
+            current_plan = self.work.decide(view)
+            if isinstance(current_plan, Done):
                 self.teller.say(READY, (), ready=True)
                 return view
-            if isinstance(what, Blocked):
-                self._wait_blocked(what, view)
+            if isinstance(current_plan, Blocked):
+                self._wait_blocked(current_plan, view)
             else:
                 self.blocked_since = None
-                self._take(what, view)
-            self._give_up_when_late(what, view)
-            self.pace.pause(self.deadline, changed=what != last)
-            last = what
+                self._apply(current_plan, view)
+            self._check_deadline(current_plan, view)
+            self.pace.pause(self.deadline, changed=current_plan != previous_plan)
+            previous_plan = current_plan
 
-    def _take(self, what: Round[StepT], view: ViewT) -> None:
+    def _apply(self, what: Round[StepT], view: ViewT) -> None:
         now = time.monotonic()
         self.called_for_since = {step: self.called_for_since.get(step, now) for step in what.actions}
         due = [step for step in what.actions if self._is_due(step, now)]
-        # What isn't sure yet is told before it is done.
-        unsure = [step for step in what.actions if now - self.called_for_since[step] < step.sure_in_s]
-        waiting = (*(f"about to: {step.describe()}" for step in unsure), *(wait.describe() for wait in what.waits))
+        # Announce steps that are still waiting for their `sure_in_s` to pass.
+        unconfirmed = [step for step in what.actions if now - self.called_for_since[step] < step.sure_in_s]
+        waiting = (*(f"about to: {step.describe()}" for step in unconfirmed), *(wait.describe() for wait in what.waits))
         failed: Mapping[StepT, errors.ValkeyctlError] = {}
         if due:
             self.may_go_on()
             failed = self.work.carry_out(due)
-            # From its end: a step that took long has had no time to settle yet.
+            # Record the end time, so that a slow step still gets its full `settles_in_s`.
             self.taken_at.update(dict.fromkeys(due, time.monotonic()))
         done = tuple(step.completed() for step in due if step not in failed)
         self.teller.say(self._summary(what, view), waiting, new=done)
         for step, error in failed.items():
             self.teller.say(f"{step.describe()}: {error}", waiting)
             self._count_failure(step, error)
-        self._give_up_when_hopeless(what, view)
+        self._check_retries_exhausted(what, view)
 
     def _is_due(self, step: StepT, now: float) -> bool:
         if step in self.hopeless or now - self.called_for_since[step] < step.sure_in_s:
             return False
-        rest_s = max(step.settles_in_s, 0.25 * self.failures.get(step, 0))
-        return now - self.taken_at.get(step, float("-inf")) >= rest_s
+        backoff_s = max(step.settles_in_s, 0.25 * self.failures.get(step, 0))
+        return now - self.taken_at.get(step, float("-inf")) >= backoff_s
 
     def _count_failure(self, step: StepT, error: errors.ValkeyctlError) -> None:
-        """Remember what a server refuses again and again. One that couldn't be reached shows at the next look."""
+        """Count a rejected step toward `TRIES`. Connection errors do not count; the next observation shows them."""
         if isinstance(error, errors.Unreachable):
             return
         self.failures[step] = self.failures.get(step, 0) + 1
         if self.failures[step] >= TRIES:
             self.hopeless[step] = error
 
-    def _give_up_when_hopeless(self, what: Round[StepT], view: ViewT) -> None:
-        """When only steps are left that servers keep refusing, a person is needed; the rest has been done before."""
+    def _check_retries_exhausted(self, what: Round[StepT], view: ViewT) -> None:
+        """Raise `errors.Blocked` if nothing is left but steps that have exhausted their retries."""
         if not self.hopeless or what.waits or any(step not in self.hopeless for step in what.actions):
             return
         step = next(step for step in what.actions if step in self.hopeless)
@@ -176,13 +177,13 @@ class _Run(Generic[ViewT, StepT]):
         if now - self.blocked_since >= max(self.settle_s, what.passes_in_s):
             raise errors.Blocked(what.reason, remedy=what.remedy, view=view, done=self.teller.done)
 
-    def _give_up_when_late(self, what: Round[StepT] | Blocked, view: ViewT) -> None:
+    def _check_deadline(self, what: Round[StepT] | Blocked, view: ViewT) -> None:
         if time.monotonic() < self.deadline:
             return
         blocked = what if isinstance(what, Blocked) else what.blocked
-        named = [wait.describe() for wait in what.waits] if isinstance(what, Round) else []
-        named += [f"{step.describe()} failed: {error.what}" for step, error in self.hopeless.items()]
-        missing = "; ".join(named[:10]) or "; ".join(what.describe()[:10] if isinstance(what, Round) else ())
+        details = [wait.describe() for wait in what.waits] if isinstance(what, Round) else []
+        details += [f"{step.describe()} failed: {error.what}" for step, error in self.hopeless.items()]
+        missing = "; ".join(details[:10]) or "; ".join(what.describe()[:10] if isinstance(what, Round) else ())
         parts = [missing, blocked.reason if blocked else ""]
         pending = ". ".join(part for part in parts if part)
         listed = what.waits[:10] if isinstance(what, Round) else ()

@@ -20,10 +20,9 @@ class SlotSet:
 
     @classmethod
     def parse(cls, text: str) -> SlotSet:
-        """Read "0-5460,7000": ranges inclusive, separated by commas; "" is the empty set.
+        """Parse comma-separated slots and inclusive ranges, such as "0-5460,7000". "" is the empty set.
 
-        Raises InvalidSlots, saying what is wrong, for anything else: an unknown form, a slot above 16383, a range whose
-        end comes before its start, a slot named twice.
+        Raises InvalidSlots for bad syntax, a slot above 16383, a reversed range or a duplicate slot.
         """
         bits = 0
         for part in text.split(",") if text.strip() else []:
@@ -43,12 +42,12 @@ class SlotSet:
 
     @classmethod
     def span(cls, first: int, last: int) -> SlotSet:
-        """The slots `first` to `last`, both included; empty when `last` is before `first`."""
+        """Return the slots from `first` to `last` inclusive, or the empty set if `last` is less than `first`."""
         return cls(_range_bits(first, last)) if last >= first else cls()
 
     @classmethod
     def of(cls, slots: Iterable[int]) -> SlotSet:
-        """The set of the given slot numbers."""
+        """Return the set of the given slot numbers."""
         bits = 0
         for slot in slots:
             bits |= 1 << slot
@@ -56,30 +55,30 @@ class SlotSet:
 
     @classmethod
     def all(cls) -> SlotSet:
-        """Every slot."""
+        """Return the set of all slots."""
         return cls(_ALL)
 
     @cached_property
     def ranges(self) -> tuple[tuple[int, int], ...]:
-        """The fewest ranges, ends included, in order."""
-        found: list[tuple[int, int]] = []
+        """Return the set as a minimal, sorted sequence of inclusive ranges."""
+        ranges: list[tuple[int, int]] = []
         rest, base = self.bits, 0
         while rest:
             gap = (rest & -rest).bit_length() - 1
             rest >>= gap
             run = (~rest & (rest + 1)).bit_length() - 1
-            found.append((base + gap, base + gap + run - 1))
+            ranges.append((base + gap, base + gap + run - 1))
             rest >>= run
             base += gap + run
-        return tuple(found)
+        return tuple(ranges)
 
     @property
     def bounds(self) -> tuple[int, ...]:
-        """First and last slot of each range in turn, as the servers' commands take them."""
+        """Return the first and last slot of each range as a flat tuple, as `CLUSTER ADDSLOTSRANGE` takes them."""
         return tuple(bound for span in self.ranges for bound in span)
 
     def lowest(self, count: int) -> SlotSet:
-        """The `count` lowest slots of the set (all of it when it has no more)."""
+        """Return the `count` lowest slots, or the whole set if it has fewer."""
         taken, left = 0, count
         for first, last in self.ranges:
             if left <= 0:
@@ -90,11 +89,11 @@ class SlotSet:
         return SlotSet(taken)
 
     def issubset(self, other: SlotSet) -> bool:
-        """Whether every slot of this set is in the other."""
+        """Return whether every slot of this set is in `other`."""
         return not self.bits & ~other.bits
 
     def __str__(self) -> str:
-        """The text that `parse` reads."""
+        """Return the format that `parse` accepts."""
         return ",".join(str(a) if a == b else f"{a}-{b}" for a, b in self.ranges)
 
     def __repr__(self) -> str:
@@ -129,29 +128,29 @@ Layout = tuple[SlotSet, ...]
 
 
 def union(sets: Iterable[SlotSet]) -> SlotSet:
-    """All slots of all the sets."""
+    """Return the union of the sets."""
     bits = 0
-    for one in sets:
-        bits |= one.bits
+    for slot_set in sets:
+        bits |= slot_set.bits
     return SlotSet(bits)
 
 
 def uncovered(layout: Layout) -> str:
-    """What keeps a layout from covering every slot exactly once; "" when nothing does."""
-    seen = EMPTY
+    """Return why the layout does not cover every slot exactly once, or "" if it does."""
+    covered = EMPTY
     for shard, slots in enumerate(layout):
-        if seen & slots:
-            return f"shard {shard} names slots that another shard has: {seen & slots}"
-        seen |= slots
-    missing = SlotSet.all() - seen
+        if covered & slots:
+            return f"shard {shard} names slots that another shard has: {covered & slots}"
+        covered |= slots
+    missing = SlotSet.all() - covered
     return f"no shard has the slots {missing}" if missing else ""
 
 
 def parse_layout(declared: Mapping[int, str]) -> Layout:
-    """Read `{0: "0-5460", 1: …}` into a layout.
+    """Parse `{0: "0-5460", 1: ...}` into a layout.
 
-    Raises InvalidSlots when a text isn't a slot set, when the shards aren't 0 to n-1, or when a slot is missing or
-    given twice.
+    Raises InvalidSlots if a value is not a slot set, the shards are not numbered 0 to n-1, or a slot is missing or
+    duplicated.
     """
     if sorted(declared) != list(range(len(declared))):
         raise InvalidSlots(f"shards are numbered from 0 without a gap, got {', '.join(map(str, sorted(declared)))}")
@@ -168,22 +167,21 @@ def parse_layout(declared: Mapping[int, str]) -> Layout:
 
 
 def describe_layout(layout: Layout) -> dict[str, str]:
-    """`{"s0": "0-5460", …}`, for outputs and people."""
+    """Return the layout as `{"s0": "0-5460", ...}`, for stack outputs and display."""
     return {f"s{shard}": str(slots) for shard, slots in enumerate(layout)}
 
 
 def equal_layout(shards: int) -> Layout:
-    """One range for each shard, in order, sizes within one of each other: 5461, 5461 and 5462 for three."""
+    """Return one contiguous range per shard, with sizes that differ by at most one: 5461, 5461 and 5462 for three."""
     return tuple(SlotSet.span(s * SLOTS // shards, (s + 1) * SLOTS // shards - 1) for s in range(shards))
 
 
 def planned_layout(shards: int, previous: Layout | None = None, explicit: Layout | None = None) -> Layout:
-    """The layout to aim at.
+    """Return the target layout for `shards` shards.
 
-    As `explicit` declares it, if it does. Otherwise sizes are within one of equal, and the fewest slots change their
-    shard as against `previous`, which may have more or fewer shards and may leave slots out (those are given to whoever
-    lacks some; slots that a shard of `previous` with an index ≥ `shards` had are moved). Deterministic, and unchanged
-    when applied to its own result.
+    Returns `explicit` if it is given. Otherwise shard sizes differ by at most one, and as few slots as possible change
+    their shard relative to `previous`. `previous` may have a different number of shards and may omit slots; omitted
+    slots and those of removed shards go to the shards that have too few. Deterministic and idempotent.
     """
     if explicit is not None:
         return explicit
@@ -201,21 +199,23 @@ def planned_layout(shards: int, previous: Layout | None = None, explicit: Layout
 
 
 def moved(before: Layout, after: Layout) -> SlotSet:
-    """The slots that have another shard after than before; those that had none before aren't moved."""
-    return union(had - (after[shard] if shard < len(after) else EMPTY) for shard, had in enumerate(before) if had.bits)
+    """Return the slots that change their shard between the layouts, excluding those that had no shard before."""
+    return union(
+        owned - (after[shard] if shard < len(after) else EMPTY) for shard, owned in enumerate(before) if owned.bits
+    )
 
 
 def slots_moved(before: Layout, after: Layout) -> int:
-    """How many slots have another shard after than before."""
+    """Return the number of slots that change their shard between the layouts."""
     return len(moved(before, after))
 
 
 def _quotas(sizes: Sequence[int]) -> list[int]:
-    """How many slots each shard gets: all within one of equal, and the one more to those that have most already."""
+    """Return the target slot count of each shard. The remainder goes to the shards that are already the largest."""
     floor, extra = divmod(SLOTS, len(sizes))
-    most_first = sorted(range(len(sizes)), key=lambda s: (-sizes[s], s))
+    largest_first = sorted(range(len(sizes)), key=lambda s: (-sizes[s], s))
     quotas = [floor] * len(sizes)
-    for shard in most_first[:extra]:
+    for shard in largest_first[:extra]:
         quotas[shard] += 1
     return quotas
 

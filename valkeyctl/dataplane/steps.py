@@ -28,10 +28,12 @@ class CompletedStep:
 
 @dataclass(frozen=True)
 class AtMember:
-    """What all steps have in common.
+    """The base class of plan steps.
 
-    `member` is where a step is carried out. `settles_in_s` is how long its effect may take to show: a converge doesn't
-    repeat the very same step before that. `sure_in_s` is for how long it has to be called for before it is carried out.
+    Attributes:
+        member: The member that the step is applied to.
+        settles_in_s: Seconds that the effect may take to become visible. An identical step is not retried earlier.
+        sure_in_s: Seconds for which consecutive plans must contain the step before it is applied.
     """
 
     member: Member
@@ -40,7 +42,7 @@ class AtMember:
 
     @property
     def discards_writes(self) -> bool:
-        """Whether the step may discard writes that a running primary has acknowledged."""
+        """Return whether the step may discard writes that a running primary has acknowledged."""
         return False
 
     def describe(self) -> str:
@@ -55,21 +57,21 @@ class AtMember:
 
 @dataclass(frozen=True)
 class SetEpoch(AtMember):
-    """Give a node that knows no other its config epoch, so that no two primaries ever have to sort out equal ones."""
+    """`CLUSTER SET-CONFIG-EPOCH` on a node without peers, which avoids epoch collisions between primaries."""
 
     epoch: int
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description, for display only."""
         return f"{self.member}: set config epoch {self.epoch}"
 
 
 @dataclass(frozen=True)
 class AssignSlots(AtMember):
-    """Give slots that nobody owns to a primary.
+    """`CLUSTER ADDSLOTSRANGE`, which assigns unowned slots to a primary.
 
-    `raise_epoch` makes its claim the newest of all, so that it outweighs what is remembered of a lost owner. `lost`
-    says that their former owner is gone with its data.
+    `raise_epoch` adds `CLUSTER BUMPEPOCH`, so that the claim overrides that of a lost owner. `lost` means that the
+    previous owner and its data are gone.
     """
 
     slots: SlotSet
@@ -77,86 +79,86 @@ class AssignSlots(AtMember):
     lost: bool = False
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description, for display only."""
         return f"{self.member}: assign slots {self.slots}{', whose owner is gone with its data' if self.lost else ''}"
 
 
 @dataclass(frozen=True)
 class DropSlots(AtMember):
-    """Take slots from a node that holds no key, because another node owns them or is to own them."""
+    """`CLUSTER DELSLOTSRANGE`, which drops a claim without keys to slots that another node owns or should own."""
 
     slots: SlotSet
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description, for display only."""
         return f"{self.member}: drop its empty claim to slots {self.slots}"
 
 
 @dataclass(frozen=True)
 class Introduce(AtMember):
-    """Make two members known to each other, at the address that `to` has now."""
+    """`CLUSTER MEET` with the current address of `to`."""
 
     to: Member
     settles_in_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description, for display only."""
         return f"{self.member}: meet {self.to}"
 
 
 @dataclass(frozen=True)
 class Remind(AtMember):
-    """Have a member tell its role and its slots at once to one that knows it already."""
+    """`CLUSTER MEET` with a peer that already knows the member, which sends it the member's role and slots at once."""
 
     to: Member
     settles_in_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description, for display only."""
         return f"{self.member}: tell its role and slots to {self.to}"
 
 
 @dataclass(frozen=True)
 class Replicate(AtMember):
-    """Make a member a replica of its shard's primary."""
+    """`CLUSTER REPLICATE`, which makes a member a replica of its shard's primary."""
 
     primary: Member
     primary_id: str
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description, for display only."""
         return f"{self.member}: replicate {self.primary}"
 
 
 @dataclass(frozen=True)
 class Detach(AtMember):
-    """Make a replica, whose primary lives elsewhere and keeps the data, an empty primary."""
+    """The conversion of a replica of another shard's primary into an empty primary. That primary keeps the data."""
 
     settles_in_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description, for display only."""
         return f"{self.member}: stop replicating a node of another shard"
 
 
 @dataclass(frozen=True)
 class Promote(AtMember):
-    """Have the primaries elect a replica whose primary is gone for good, where the replica would not ask for it."""
+    """`CLUSTER FAILOVER FORCE` on a replica that has lost its primary and would not start an election by itself."""
 
     settles_in_s: ClassVar[float] = 6.0
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description, for display only."""
         return f"{self.member}: ask to be elected primary, its primary is gone"
 
 
 @dataclass(frozen=True)
 class TakeOver(AtMember):
-    """Have a replica take the slots of its lost primary without an election, which no majority is there to hold.
+    """`CLUSTER FAILOVER TAKEOVER` on a replica of a lost primary, when there is no majority for an election.
 
-    What the lost primary took and this copy has not is lost, and if that primary lives on out of sight, it serves the
-    same slots until it hears of the newer claim. So it is done only as a person declared, and said loudly; and not for
-    one missed answer of a server that loads newer data.
+    Writes that the replica has not received are lost. If the old primary is only partitioned, it serves the same slots
+    until it learns of the newer epoch. The step therefore requires the user's `takeover` setting and is reported
+    prominently. `sure_in_s` keeps one missed reply from a server that is loading newer data from triggering it.
     """
 
     settles_in_s: ClassVar[float] = 3.0
@@ -164,11 +166,11 @@ class TakeOver(AtMember):
 
     @property
     def discards_writes(self) -> bool:
-        """Always true: writes that only the lost primary had are gone."""
+        """Return True: writes that only the lost primary had are gone."""
         return True
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description, for display only."""
         return (
             f"{self.member}: TAKE OVER WITHOUT AN ELECTION, as declared under `takeover`: the majority of the "
             "primaries is gone, and with them what only they had"
@@ -177,13 +179,13 @@ class TakeOver(AtMember):
 
 @dataclass(frozen=True)
 class Switchover(AtMember):
-    """Have a replica in sync take over from its primary, with that one's help.
+    """`CLUSTER FAILOVER` on an in-sync replica, coordinated with its primary.
 
-    The primary stops taking writes until the replica has all of them, so that nothing acknowledged is lost. The server
-    gives up by itself after 5 s.
+    The primary pauses writes until the replica has caught up, so no acknowledged write is lost. The server aborts the
+    attempt after 5 s.
 
-    It has to be called for by two looks, one after the other: members are looked at side by side, so that a link may
-    have been closed by the one after the other told that it stood. The votes would be lost with it.
+    Two consecutive plans must contain the step. Members are observed in parallel, so one may have closed a cluster bus
+    link that the other just reported as connected, and the votes sent over that link would be lost.
     """
 
     primary: Member
@@ -191,15 +193,15 @@ class Switchover(AtMember):
     sure_in_s: ClassVar[float] = 0.001
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description, for display only."""
         return f"{self.member}: take the primary's role over from {self.primary}"
 
 
 @dataclass(frozen=True)
 class Forget(AtMember):
-    """Remove a node that exists no more from a member's table. `who` names it for people.
+    """`CLUSTER FORGET` for a node that no longer exists.
 
-    `former_member` is the member that had the node ID, if known.
+    `who` names the node for display. `former_member` is the member that had the node ID, if known.
     """
 
     node_id: str
@@ -207,27 +209,28 @@ class Forget(AtMember):
     former_member: Member | None = field(default=None, compare=False)
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description, for display only."""
         return f"{self.member}: forget {self.who} ({self.node_id[:8]})"
 
 
 @dataclass(frozen=True)
 class CloseSlot(AtMember):
-    """Return an open slot to stable, where no key has moved."""
+    """`CLUSTER SETSLOT STABLE` for an open slot of which no key has migrated."""
 
     slot: int
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description, for display only."""
         return f"{self.member}: close slot {self.slot}"
 
 
 @dataclass(frozen=True)
 class MigrateSlots(AtMember):
-    """Have a primary give slots to another by itself, while both serve; it tells later how that ended.
+    """`CLUSTER MIGRATESLOTS`, which starts an asynchronous atomic slot migration to the primary `to`.
 
-    `first`: the other owned no slots so far, and gets the functions first. `untouched`: nor is any on its way to it, so
-    that functions which it has are of old.
+    Attributes:
+        first: The target owns no slots yet, so the function libraries are copied to it first.
+        untouched: The target is not importing any slots either, so any functions that it has are stale.
     """
 
     to: Member
@@ -237,16 +240,17 @@ class MigrateSlots(AtMember):
     untouched: bool = False
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description, for display only."""
         return f"{self.member}: move {counted(self.slots)} to {self.to}"
 
 
 @dataclass(frozen=True)
 class MoveKeys(AtMember):
-    """Open slots between two primaries, send their keys, and give them over; as far as it gets in a moment.
+    """A time-limited part of a key-by-key slot migration: `CLUSTER SETSLOT` and `MIGRATE`.
 
-    What isn't done then stays open, which serves clients that follow redirections, and is gone on with. `begun` are
-    those of the slots that are open already. `first` and `untouched` as for MigrateSlots, `pipeline` as for Migration.
+    Unfinished slots stay open until a later pass; clients that follow redirections are still served. `begun` is the
+    subset of `slots` that is already open. See `MigrateSlots` for `first` and `untouched`, and `Migration` for
+    `pipeline`.
     """
 
     member_id: str
@@ -259,67 +263,67 @@ class MoveKeys(AtMember):
     pipeline: int = 1000
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description, for display only."""
         return f"{self.member}: move slots to {self.to}, key by key"
 
 
 @dataclass(frozen=True)
 class Leave(AtMember):
-    """Make a member that has given all it had an empty node that knows nobody, with a new id.
+    """`CLUSTER RESET HARD` on a drained member, which leaves it empty, without peers and with a new node ID.
 
-    For a moment before, it tells clients where its slots are now. Afterwards it can't: to `CLUSTERDOWN` some libraries
-    wait before they look for the slots' owner, and others hand it to the application.
+    `sure_in_s` gives the node time to redirect clients to the new slot owners. After the reset it returns CLUSTERDOWN,
+    on which some client libraries back off before refreshing their slot map and others fail the request.
     """
 
     settles_in_s: ClassVar[float] = 1.0
     sure_in_s: ClassVar[float] = 0.5
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description, for display only."""
         return f"{self.member}: leave the cluster"
 
 
 @dataclass(frozen=True)
 class ResetNode(AtMember):
-    """Give an empty member, whose id some others may have banned, a new one."""
+    """`CLUSTER RESET HARD` on an empty member whose node ID may be banned by a `CLUSTER FORGET`."""
 
     settles_in_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description, for display only."""
         return f"{self.member}: start anew, under an id that nobody has forgotten"
 
 
 @dataclass(frozen=True)
 class LeaveForeignCluster(AtMember):
-    """Take an empty member out of a cluster of somebody else's nodes, by giving it a new id.
+    """`CLUSTER RESET HARD` on an empty member, which takes it out of a foreign cluster by changing its node ID.
 
-    Only after all of them have had the time to hear of it. Who knows its former id misses that one from then on; who
-    hears of it later would introduce itself to the new one.
+    `sure_in_s` lets all foreign nodes learn the old ID first. They then consider that ID failed, whereas a node that
+    learned of the member only after the reset would connect to the new ID.
     """
 
     settles_in_s: ClassVar[float] = 1.0
     sure_in_s: ClassVar[float] = 3.0
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description, for display only."""
         return f"{self.member}: leave a cluster that isn't this instance's, with nothing of it"
 
 
 def counted(slots: SlotSet) -> str:
-    """Slots for people: how many, and which where that is short."""
-    word = "slot" if len(slots) == 1 else "slots"
-    return f"{word} {slots}" if len(slots.ranges) <= 2 else f"{len(slots)} {word} from {slots.ranges[0][0]} on"
+    """Format slots for display: the ranges if there are at most two, otherwise the count and the first slot."""
+    noun = "slot" if len(slots) == 1 else "slots"
+    return f"{noun} {slots}" if len(slots.ranges) <= 2 else f"{len(slots)} {noun} from {slots.ranges[0][0]} on"
 
 
 @dataclass(frozen=True)
 class SetNodeTimeout(AtMember):
-    """Set the live `cluster-node-timeout`: short while an empty node waits to serve its first slots, or as declared."""
+    """`CONFIG SET cluster-node-timeout`, which shortens the timeout of a new primary or restores the desired value."""
 
     timeout_ms: int
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description, for display only."""
         return f"{self.member}: set the node timeout to {self.timeout_ms} ms"
 
 
@@ -331,7 +335,7 @@ class Wait(AtMember):
     reason: WaitReason = WaitReason.OTHER
 
     def describe(self) -> str:
-        """One line for a person."""
+        """Return a one-line description, for display only."""
         return f"{self.member}: wait until {self.what}"
 
 
@@ -377,7 +381,7 @@ _TOGETHER: dict[type[Action], str] = {
     LeaveForeignCluster: "leave a cluster that isn't this instance's:",
     SetNodeTimeout: "set the node timeouts of",
 }
-_MOST_LINES = 4
+_MAX_LINES_PER_TYPE = 4
 
 
 def summarize_steps(done: Iterable[Action]) -> tuple[CompletedStep, ...]:
@@ -386,13 +390,13 @@ def summarize_steps(done: Iterable[Action]) -> tuple[CompletedStep, ...]:
     for step in done:
         by_kind.setdefault(type(step), []).append(step)
     records: list[CompletedStep] = []
-    for kind, alike in by_kind.items():
-        if len(alike) <= _MOST_LINES:
-            records += [step.completed() for step in alike]
+    for kind, group in by_kind.items():
+        if len(group) <= _MAX_LINES_PER_TYPE:
+            records += [step.completed() for step in group]
             continue
-        members = sorted({step.member for step in alike})
+        members = sorted({step.member for step in group})
         more = f" and {len(members) - 8} more" if len(members) > 8 else ""
         message = f"{_TOGETHER[kind]} {', '.join(map(str, members[:8]))}{more}"
         shards = frozenset(member.shard for member in members)
-        records.append(CompletedStep(message, shards, kind, any(step.discards_writes for step in alike)))
+        records.append(CompletedStep(message, shards, kind, any(step.discards_writes for step in group)))
     return tuple(records)

@@ -51,10 +51,10 @@ def context_of(certificates: Certificates, protocol: int) -> ssl.SSLContext:
     """
     context = ssl.SSLContext(protocol)
     # A CA bundle may have non-ASCII comments between its certificates, which `cadata` rejects.
-    known = certificates.authority.encode("ascii", "ignore").decode()
-    if not known.strip():
+    ca_bundle = certificates.authority.encode("ascii", "ignore").decode()
+    if not ca_bundle.strip():
         raise ssl.SSLError("there is no authority in it")
-    context.load_verify_locations(cadata=known)
+    context.load_verify_locations(cadata=ca_bundle)
     return context
 
 

@@ -13,14 +13,14 @@ from valkeyctl.dataplane.slots import SlotSet
 
 
 class Role(StrEnum):
-    """What a server is at this moment."""
+    """The current replication role of a server."""
 
     PRIMARY = "primary"
     REPLICA = "replica"
 
 
 class Why(StrEnum):
-    """Why a member couldn't be observed."""
+    """The reason why a member could not be observed."""
 
     CONNECT_FAILED = "connect failed"
     NOT_LISTENING = "not listening"
@@ -34,11 +34,15 @@ class Why(StrEnum):
 
 @dataclass(frozen=True)
 class Peer:
-    """A node as another node knows it. Its address is hearsay: it is compared, and never connected to.
+    """Another node's entry in the `CLUSTER NODES` reply of an observed node.
 
-    `primary_id` is "" for a primary. `failed` means that a majority agreed on it, `suspect` that the teller alone
-    gets no answer, `handshake` that the two are still being introduced (the id is then a temporary one), `address` is
-    "" when the teller has none. `linked` says that the teller's own link to it stands.
+    Attributes:
+        primary_id: The ID of the peer's primary, or "" if the peer is a primary.
+        address: The peer's IP, or "" if unknown. It comes from gossip, so it is compared but never connected to.
+        linked: The observed node's cluster bus link to the peer is connected.
+        failed: A majority has agreed that the peer failed (FAIL).
+        suspect: The observed node gets no reply from the peer (PFAIL).
+        handshake: The handshake is still in progress, and `node_id` is temporary.
     """
 
     node_id: str
@@ -58,10 +62,13 @@ class Peer:
 
 @dataclass(frozen=True)
 class ReplicaLink:
-    """How a replica follows: `up`, or still copying everything (`syncing`).
+    """The state of a replica's link to its primary.
 
-    `was_up` tells that the link has stood at some time since the server started, so that it has a copy of its
-    primary's data, even an empty one. `down_s` is for how long it has been down, where it was up before.
+    Attributes:
+        up: The link is up.
+        syncing: A full synchronization is in progress.
+        was_up: The link has been up since the server started, so the replica has a copy of the data, even if empty.
+        down_s: Seconds since the link went down, if it was up before.
     """
 
     up: bool
@@ -71,7 +78,7 @@ class ReplicaLink:
 
 
 class JobState(StrEnum):
-    """How a server's job of moving slots stands."""
+    """The state of an atomic slot migration."""
 
     RUNNING = "running"
     DONE = "done"
@@ -80,10 +87,13 @@ class JobState(StrEnum):
 
 @dataclass(frozen=True)
 class Job:
-    """Slots that servers move by themselves, as one of the two tells it.
+    """An atomic slot migration, as one of its two nodes reports it in `CLUSTER GETSLOTMIGRATIONS`.
 
-    `gives`: the teller gives them to the node `other_id`, otherwise it gets them from there. `name` is the same at both
-    ends. `message` is the server's own word for why it failed ("" otherwise).
+    Attributes:
+        name: The job name, which is the same on both nodes.
+        gives: True if the reporting node is the source, false if it is the target.
+        other_id: The ID of the other node.
+        message: The server's reason for a failure, or "".
     """
 
     name: str
@@ -96,18 +106,24 @@ class Job:
 
 @dataclass(frozen=True)
 class NodeView:
-    """One server, told by itself.
+    """The state of one cluster node, as reported by that node.
 
-    `peers` are the other nodes that it knows, by id. `keys` counts the keys of all databases, and `dataset_bytes` is
-    about the memory that they take (0: not known). `offset` is its position in the replication stream `replication_id`,
-    in bytes. `migrating` and `importing` give, by slot, the id of the node at the other end of an open slot, and
-    `open_slot_keys` how many keys it holds in each slot that is open anywhere. `node_timeout_ms` is its live
-    `cluster-node-timeout`, None where nobody asked. `jobs` are the moves of slots that it remembers, running or ended
-    (none before 9.0). `other_databases`: it holds keys in another database than 0 (since 9.0, where `cluster-databases`
-    allows it). `disk_trouble` is what went wrong when it last wrote to its disk, "" where nothing did. `fresh`: this
-    run has seen its id before any other node knew it, so that nobody can have forgotten it; a single look doesn't tell.
-    `lacked`: this run has seen that another node didn't know it, so recently that it may be forgotten again. `memory`
-    is None where nobody asked. `writes_log`: it writes a whole append-only file just now.
+    Attributes:
+        keys: The number of keys in all databases.
+        offset: The position in the replication stream `replication_id`, in bytes.
+        peers: The other nodes that it knows, by ID.
+        migrating: The ID of the target node, by open slot.
+        importing: The ID of the source node, by open slot.
+        open_slot_keys: The number of keys that it holds in each slot that is open on any node.
+        node_timeout_ms: The live `cluster-node-timeout`, or None if it was not queried.
+        jobs: The running and finished atomic slot migrations. Empty before Valkey 9.0.
+        other_databases: It holds keys outside database 0, which `cluster-databases` allows since Valkey 9.0.
+        dataset_bytes: The approximate memory of the keys and values, or 0 if unknown.
+        disk_trouble: The `DiskProblem` of its last write to disk, or "".
+        writes_log: An AOF rewrite is running or scheduled.
+        fresh: Its ID cannot be banned by a `CLUSTER FORGET`. Set by `NewNodeTracker`, never by a single observation.
+        lacked: Another node recently did not know it, so it may be forgotten again. Set by `NewNodeTracker`.
+        memory: The memory usage, or None if it was not queried.
     """
 
     endpoint: Endpoint
@@ -139,38 +155,40 @@ class NodeView:
 
     @property
     def moves_atomically(self) -> bool:
-        """Whether its version can move slots by itself (`CLUSTER MIGRATESLOTS`, since 9.0)."""
+        """Return whether the server supports `CLUSTER MIGRATESLOTS` (Valkey 9.0 and later)."""
         return int(self.version.partition(".")[0] or 0) >= 9
 
     @property
     def is_moving_slots(self) -> bool:
-        """Whether a move of slots is under way in which it gives or takes."""
+        """Return whether the node is the source or target of a running atomic slot migration."""
         return any(job.state is JobState.RUNNING for job in self.jobs)
 
     @property
     def running_jobs(self) -> tuple[Job, ...]:
-        """The moves in which it gives slots away now."""
+        """Return the running atomic slot migrations of which the node is the source."""
         return tuple(job for job in self.jobs if job.gives and job.state is JobState.RUNNING)
 
     @property
     def is_empty(self) -> bool:
-        """Whether it is a primary that has nothing, and is given nothing at the moment."""
+        """Return whether the node is a primary without slots, keys or a migration in progress."""
         busy = self.is_moving_slots or self.migrating or self.importing
         return self.role is Role.PRIMARY and not (self.slots or self.keys or busy)
 
     @property
     def member(self) -> Member:
-        """The place in the instance that this server has."""
+        """Return the member that runs this server."""
         return self.endpoint.member
 
 
 @dataclass(frozen=True)
 class Unreachable:
-    """The member has a Pod with an address, and couldn't be observed. Never to be read as absent or empty.
+    """A member whose Pod has an IP but could not be observed. Must never be treated as absent or empty.
 
-    `detail` is one sentence for a person. `node_id` is its id where it told it nevertheless (while loading), else "".
-    `for_s` tells since how many seconds it has been so (0 in a single observation). `cause` is `detail` without the Pod
-    name and address, or "" if `detail` has none.
+    Attributes:
+        detail: One sentence for display.
+        node_id: The node ID if the server reported it while loading, otherwise "".
+        for_s: Seconds for which the member has been missing; 0 in a single observation.
+        cause: `detail` without the Pod name and address, or "" if `detail` has none.
     """
 
     endpoint: Endpoint
@@ -182,13 +200,13 @@ class Unreachable:
 
     @property
     def member(self) -> Member:
-        """The place in the instance that couldn't be observed."""
+        """Return the member that could not be observed."""
         return self.endpoint.member
 
 
 @dataclass(frozen=True)
 class Absent:
-    """The member has no Pod with an address now. `for_s` as in Unreachable."""
+    """A member that has no Pod with an IP. `for_s` is as in `Unreachable`."""
 
     member: Member
     for_s: float = 0.0
@@ -199,10 +217,10 @@ Outcome = NodeView | Unreachable | Absent
 
 @dataclass(frozen=True)
 class View:
-    """One observation: an outcome for every declared member, and for those that are leaving.
+    """One observation of a cluster, with an outcome for every desired and leaving member.
 
-    `blank` are members that didn't answer and can't have anything, as far as somebody has looked: they have no volume,
-    and no Pod in which a server has ever run.
+    `blank` holds the missing members that are known to have no data: they have no PVC, and no Pod in which a server has
+    ever run.
     """
 
     outcomes: Mapping[Member, Outcome]
@@ -210,25 +228,25 @@ class View:
 
     @cached_property
     def nodes(self) -> Mapping[Member, NodeView]:
-        """The members that answered."""
+        """Return the members that responded."""
         return {m: o for m, o in self.outcomes.items() if isinstance(o, NodeView)}
 
     @cached_property
     def missing(self) -> Mapping[Member, Unreachable | Absent]:
-        """The members that didn't."""
+        """Return the members that are unreachable or absent."""
         return {m: o for m, o in self.outcomes.items() if not isinstance(o, NodeView)}
 
     @cached_property
     def member_of_id(self) -> Mapping[str, Member]:
-        """Which member has a node id now, of those that answered."""
+        """Return the members that responded, by their current node ID."""
         return {n.node_id: m for m, n in self.nodes.items()}
 
     @cached_property
     def endpoints(self) -> Mapping[Member, Endpoint]:
-        """Where the members are that have a Pod with an address, as those that answered tell it themselves."""
+        """Return the endpoints of all members that have a Pod with an IP."""
         return {m: o.endpoint for m, o in self.outcomes.items() if not isinstance(o, Absent)}
 
     @cached_property
     def domains(self) -> frozenset[str]:
-        """What follows the first label in the names of the members' Pods: the instance's own DNS domain."""
+        """Return the instance's DNS domains: the members' host names without their first label."""
         return frozenset(endpoint.host.partition(".")[2] for endpoint in self.endpoints.values())
