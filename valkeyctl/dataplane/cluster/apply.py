@@ -42,37 +42,38 @@ COMMANDS_NEEDED: tuple[str, ...] = (
     "restore-asking",
     "select",
 )
-"""Every command that observing and applying use: the rights that the operating user needs, and no more. Keys are sent
-from server to server in its name, so it needs the right to all keys too.
+"""The commands that the operating user's ACL must allow for observing and applying.
+
+The user also needs access to all keys, because `MIGRATE` authenticates to the target as that user.
 """
 COMMANDS_NEEDED_SINCE_9: tuple[str, ...] = (
     "cluster|getslotmigrations",
     "cluster|migrateslots",
 )
-"""What it needs besides on servers of 9.0 and newer; older ones don't know these, not even as rights."""
+"""Additional commands for Valkey 9.0 and later. Older servers reject these names even in ACL rules."""
 
-# What a server says when a step had taken effect already: it isn't a failure then.
+# Error replies that mean that the step has already taken effect.
 _TOOK_EFFECT: Mapping[type[Action], tuple[str, ...]] = {
     steps.SetEpoch: ("already non-zero", "does not know any other node"),
     steps.Forget: ("Unknown node",),
-    # It is a primary by now: the server did it itself, or the answer to the first asking was lost.
+    # The node is already a primary: it failed over by itself, or the reply to an earlier attempt was lost.
     steps.TakeOver: ("CLUSTER FAILOVER to a replica",),
     steps.Switchover: ("CLUSTER FAILOVER to a replica",),
 }
 
 _HOW: Mapping[type[Action], tuple[str, ...]] = {
-    # Without the primary's consent, which is gone; still voted for by a majority, unlike TAKEOVER.
+    # FORCE skips coordination with the lost primary. Unlike TAKEOVER, it still needs a majority vote.
     steps.Promote: ("FORCE",),
     steps.TakeOver: ("TAKEOVER",),
-    # The primary takes part, and nothing that it acknowledged is lost.
+    # Without an option, the primary takes part and no acknowledged write is lost.
     steps.Switchover: (),
 }
 
 
 def apply(step: Step, endpoints: Mapping[Member, Endpoint], dialer: Dialer, *, timeout_s: float = 2.0) -> None:
-    """Carry out one step at its member. Repeating a step that took effect already is no error.
+    """Apply one step to its member. Repeating a step that has already taken effect is not an error.
 
-    Addresses are taken from `endpoints` alone. Raises `errors.Unreachable`, `errors.Refused` or `errors.ErrorReply`.
+    Connects only to addresses in `endpoints`. Raises `errors.Unreachable`, `errors.Refused` or `errors.ErrorReply`.
     """
     with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=1) as links:
         failed = apply_all(links, [step], endpoints)
@@ -83,9 +84,9 @@ def apply(step: Step, endpoints: Mapping[Member, Endpoint], dialer: Dialer, *, t
 def apply_all(
     links: ConnectionPool, todo: Sequence[Step], endpoints: Mapping[Member, Endpoint]
 ) -> Mapping[Step, errors.ValkeyctlError]:
-    """Carry out steps at all their members at once, those of one member in order and in one round trip.
+    """Apply steps to all members in parallel; the steps of one member are pipelined in order.
 
-    Returns the steps that failed, each with its error; one that fails doesn't keep the others from being carried out.
+    Returns the failed steps with their errors. A failure does not stop the other steps.
     """
     by_member: dict[Member, list[Action]] = defaultdict(list)
     moves: list[Move] = []
@@ -93,50 +94,50 @@ def apply_all(
     for step in todo:
         if isinstance(step, steps.Wait):
             continue
-        gone = next((m for m in _touched(step) if m not in endpoints), None)
-        if gone is not None:
-            failed[step] = errors.ConnectFailed(f"{gone} has no Pod with an address", where=step.describe())
+        missing = next((m for m in _involved_members(step) if m not in endpoints), None)
+        if missing is not None:
+            failed[step] = errors.ConnectFailed(f"{missing} has no Pod with an address", where=step.describe())
         elif isinstance(step, steps.MigrateSlots | steps.MoveKeys):
             moves.append(step)
         else:
             by_member[step.member].append(step)
 
     def talk(session: Session) -> Mapping[Step, errors.ValkeyctlError]:
-        return _carry_out(session, by_member[session.endpoint.member], endpoints)
+        return _apply_on_member(session, by_member[session.endpoint.member], endpoints)
 
-    for member, told in links.each({member: endpoints[member] for member in by_member}, talk).items():
-        failed.update(dict.fromkeys(by_member[member], told) if isinstance(told, errors.ValkeyctlError) else told)
-    # What takes longest comes last, so that it keeps nothing else waiting.
+    for member, result in links.each({member: endpoints[member] for member in by_member}, talk).items():
+        failed.update(dict.fromkeys(by_member[member], result) if isinstance(result, errors.ValkeyctlError) else result)
+    # Slot migrations are slow, so they run last.
     return {**failed, **carry_out_moves(links, moves, endpoints)} if moves else failed
 
 
-def _carry_out(
+def _apply_on_member(
     session: Session, todo: Sequence[Action], endpoints: Mapping[Member, Endpoint]
 ) -> Mapping[Step, errors.ValkeyctlError]:
     if any(isinstance(step, steps.Switchover) for step in todo):
-        # After a full copy a primary holds the stream back until the replica says how far it is. That comes once a
-        # second, and all the while a handover would keep writes waiting: 0.7 s measured, 0.05 s if it is asked.
+        # After a full sync, the primary holds back the replication stream until the replica sends REPLCONF ACK, which
+        # it does once a second. Requesting the ACK cuts the switchover's write pause from 0.7 s to 0.05 s (measured).
         session.tell(parse.SAY_HOW_FAR)
     commands = [(step, command) for step in todo for command in _commands(step, endpoints)]
     replies = session.ask([command for _, command in commands])
     failed: dict[Step, errors.ValkeyctlError] = {}
     for (step, _), reply in zip(commands, replies, strict=True):
-        if isinstance(reply, errors.ValkeyctlError) and step not in failed and not _took_effect(step, reply):
+        if isinstance(reply, errors.ValkeyctlError) and step not in failed and not _already_applied(step, reply):
             failed[step] = reply
     for step in list(failed):
         if isinstance(step, steps.Detach) and _subcommand_unknown(failed[step]):
             del failed[step]
             failed.update(_detach_by_reset(session, step))
-    called = [step for step in todo if isinstance(step, steps.Promote | steps.Switchover) and step not in failed]
-    if called:
-        see_through(lambda: _is_primary(session), lambda: session.ask(_commands(called[0], endpoints)))
+    failovers = [step for step in todo if isinstance(step, steps.Promote | steps.Switchover) and step not in failed]
+    if failovers:
+        see_through(lambda: _is_primary(session), lambda: session.ask(_commands(failovers[0], endpoints)))
     emptied = next((s for s in todo if isinstance(s, steps.Detach | steps.Leave) and s not in failed), None)
     if emptied is not None:
-        failed.update(_empty_the_disk(session, emptied))
+        failed.update(_flush_persisted_keys(session, emptied))
     return failed
 
 
-def _commands(step: Action, endpoints: Mapping[Member, Endpoint]) -> list[Command]:  # noqa: C901, PLR0911  (one case a step)
+def _commands(step: Action, endpoints: Mapping[Member, Endpoint]) -> list[Command]:  # noqa: C901, PLR0911
     match step:
         case steps.SetEpoch(epoch=epoch):
             return [("CLUSTER", "SET-CONFIG-EPOCH", epoch)]
@@ -145,7 +146,7 @@ def _commands(step: Action, endpoints: Mapping[Member, Endpoint]) -> list[Comman
             return [assign, ("CLUSTER", "BUMPEPOCH")] if raise_epoch else [assign]
         case steps.DropSlots(slots=slots):
             return [("CLUSTER", "DELSLOTSRANGE", *slots.bounds)]
-        # To a node that knows the caller, the same packet is as good as a ping: it carries the caller's slots.
+        # A MEET to a node that already knows the sender acts as a ping: it carries the sender's slots.
         case steps.Introduce(to=to) | steps.Remind(to=to):
             return [("CLUSTER", "MEET", endpoints[to].address, endpoints[to].port, endpoints[to].bus_port)]
         case steps.Replicate(primary_id=primary_id):
@@ -167,17 +168,17 @@ def _commands(step: Action, endpoints: Mapping[Member, Endpoint]) -> list[Comman
 
 
 def _is_primary(session: Session) -> bool:
-    told = session.ask([parse.ROLE])[0]
-    return isinstance(told, bytes) and parse.is_primary(told)
+    reply = session.ask([parse.ROLE])[0]
+    return isinstance(reply, bytes) and parse.is_primary(reply)
 
 
-def _touched(step: Action) -> tuple[Member, ...]:
+def _involved_members(step: Action) -> tuple[Member, ...]:
     if isinstance(step, steps.Introduce | steps.Remind | steps.MigrateSlots | steps.MoveKeys):
         return (step.member, step.to)
     return (step.member,)
 
 
-def _took_effect(step: Action, reply: errors.ValkeyctlError) -> bool:
+def _already_applied(step: Action, reply: errors.ValkeyctlError) -> bool:
     return any(text in reply.what for text in _TOOK_EFFECT.get(type(step), ()))
 
 
@@ -185,9 +186,11 @@ def _subcommand_unknown(error: errors.ValkeyctlError) -> bool:
     return isinstance(error, errors.ErrorReply) and "wrong number of arguments" in error.what
 
 
-def _empty_the_disk(session: Session, step: Step) -> Mapping[Step, errors.ValkeyctlError]:
-    """A replica that ceases to be one empties its memory, and neither its log nor its snapshot: started again, it would
-    have its keys back, and claim their slots. Where there is no key any more, FLUSHALL empties the files alone.
+def _flush_persisted_keys(session: Session, step: Step) -> Mapping[Step, errors.ValkeyctlError]:
+    """Run FLUSHALL on a node that is now an empty primary, to clear its AOF and RDB.
+
+    A detached or reset replica drops its keys from memory but not from disk. After a restart it would load them and
+    claim their slots.
     """
     replies = session.ask([parse.WHO, parse.DATABASES])
     if parse.is_empty_primary(*replies):
@@ -197,9 +200,9 @@ def _empty_the_disk(session: Session, step: Step) -> Mapping[Step, errors.Valkey
 
 
 def _detach_by_reset(session: Session, step: steps.Detach) -> Mapping[Step, errors.ValkeyctlError]:
-    """Before 9.0 only a soft reset frees a replica. It is refused for whatever isn't a replica (any more)."""
-    told = session.ask([parse.WHO])[0]
-    if not (isinstance(told, bytes) and parse.is_replica(told)):
+    """Detach a replica with `CLUSTER RESET SOFT`, the only way before Valkey 9.0. Fails if it is not a replica."""
+    nodes_reply = session.ask([parse.WHO])[0]
+    if not (isinstance(nodes_reply, bytes) and parse.is_replica(nodes_reply)):
         return {step: errors.ErrorReply("it isn't a replica any more", where=where(session.endpoint))}
     reply = session.ask([("CLUSTER", "RESET", "SOFT")])[0]
     return {step: reply} if isinstance(reply, errors.ValkeyctlError) else {}

@@ -1,4 +1,11 @@
-"""Whether migrated slots fit into the memory of their target shards. Pure."""
+"""Whether migrated slots fit into the memory of their target shards. Pure.
+
+If they do not, the result depends on `maxmemory-policy`: `noeviction` rejects writes, `volatile-*` rejects them once no
+key with a TTL is left, and `allkeys-*` evicts keys, as intended for a cache.
+
+Sizes are estimates: the key count of a slot times the average key size of its server. A small excess over `maxmemory`
+therefore causes only a warning.
+"""
 
 from __future__ import annotations
 
@@ -14,28 +21,23 @@ from valkeyctl.dataplane.plan import Blocked
 from valkeyctl.dataplane.progress import amount
 from valkeyctl.dataplane.slots import SlotSet
 
-# Whether slots fit into the memory of the shards that are to have them. Pure.
-#
-# Where they don't, the server's policy decides what comes of it: `noeviction` refuses writes, `volatile-*` does so when
-# no key is left that expires, and `allkeys-*` deletes keys, as is meant of a cache.
-#
-# Keys are counted by slot, and each counts as large as its server's are on average. So what exceeds `maxmemory` by
-# little is told, and nothing is refused for it.
-
 LIMIT, POLICY = "maxmemory", "maxmemory-policy"
 SURE = 1.03
-"""From this part of `maxmemory` on it is sure that it doesn't fit."""
+"""The multiple of `maxmemory` above which an estimate certainly does not fit."""
 NO_POLICY = "noeviction"
-"""The servers' own default."""
-_SHOWN = 4
+"""Valkey's default `maxmemory-policy`."""
+_MAX_SHOWN = 4
 _UNKNOWN = Memory(0, "")
 
 
 @dataclass(frozen=True)
 class Crowded:
-    """A shard that is to have more than its `limit` (`maxmemory`), in bytes.
+    """A shard that would exceed `maxmemory` after the migration. Sizes are in bytes.
 
-    `needs` is all that it would hold, and `stays` what of that its policy never deletes.
+    Attributes:
+        needs: The estimated memory usage after the migration.
+        limit: `maxmemory`.
+        stays: The part of `needs` that `policy` cannot evict.
     """
 
     shard: int
@@ -46,35 +48,37 @@ class Crowded:
 
     @property
     def refuses_writes(self) -> bool:
-        """Whether it is sure that clients couldn't write there any more."""
+        """Return whether the shard would certainly reject writes."""
         return self.stays > SURE * self.limit
 
 
 def crowded(k: ClusterState, keys: Mapping[int, int], settings: Mapping[str, str]) -> tuple[Crowded, ...]:
-    """The shards that get more than they give, and more than fits.
+    """Return the shards that would grow and exceed `maxmemory`.
 
-    `keys` counts those of the slots that are to move; one that isn't in it counts as empty. `settings`: the `maxmemory`
-    and `maxmemory-policy` that all servers are about to have; what isn't in it is as they tell it.
+    Args:
+        keys: The key count of each slot to migrate. A missing slot counts as empty.
+        settings: The `maxmemory` and `maxmemory-policy` that all servers are about to get. Missing settings default to
+            each server's live value.
     """
-    return _too_full(k, *_moving(k, keys), settings)
+    return _over_limit(k, *_net_bytes(k, keys), settings)
 
 
 def fits_anyway(k: ClusterState, settings: Mapping[str, str]) -> bool:
-    """Whether no shard would be `crowded`, in whichever slots the keys are: each has room for all that its givers hold.
+    """Return whether every target could hold all the data of its sources, so that keys need not be counted.
 
-    Then nobody has to count them. `settings` as there.
+    See `crowded` for `settings`.
     """
-    gets = defaultdict[int, float](float)
-    for member, shard, _ in _gifts(k):
-        gets[shard] += (k.view.nodes[member].memory or _UNKNOWN).data
-    return not _too_full(k, gets, defaultdict(float), settings)
+    incoming = defaultdict[int, float](float)
+    for member, shard, _ in _transfers(k):
+        incoming[shard] += (k.view.nodes[member].memory or _UNKNOWN).data
+    return not _over_limit(k, incoming, defaultdict(float), settings)
 
 
-def _too_full(
+def _over_limit(
     k: ClusterState, gets: Mapping[int, float], gets_expiring: Mapping[int, float], settings: Mapping[str, str]
 ) -> tuple[Crowded, ...]:
     primaries = {shard.index: shard.primary for shard in decide_shards(k)}
-    found: list[Crowded] = []
+    result: list[Crowded] = []
     for shard in range(k.spec.shards):
         primary = primaries.get(shard)
         memory = (primary.memory if primary is not None else None) or _UNKNOWN
@@ -82,60 +86,63 @@ def _too_full(
         needs = memory.used + gets[shard]
         if gets[shard] <= 0 or not 0 < limit < needs:
             continue
-        expiring = memory.data * _part(memory.expiring, memory.keys) + gets_expiring[shard]
-        deletes = needs if policy.startswith("allkeys-") else expiring if policy.startswith("volatile-") else 0.0
-        found.append(Crowded(shard, needs, limit, needs - deletes, policy))
-    return tuple(found)
+        expiring = memory.data * _fraction(memory.expiring, memory.keys) + gets_expiring[shard]
+        evictable = needs if policy.startswith("allkeys-") else expiring if policy.startswith("volatile-") else 0.0
+        result.append(Crowded(shard, needs, limit, needs - evictable, policy))
+    return tuple(result)
 
 
-def _gifts(k: ClusterState) -> Iterator[tuple[Member, int, SlotSet]]:
-    """Who gives which shard which slots."""
+def _transfers(k: ClusterState) -> Iterator[tuple[Member, int, SlotSet]]:
+    """Yield the source member, the target shard and the slots of each pending migration."""
     for member, owned in k.owned.items():
         for shard, wanted in enumerate(k.target):
             if shard != member.shard and (slots := owned & wanted):
                 yield member, shard, slots
 
 
-def _moving(k: ClusterState, keys: Mapping[int, int]) -> tuple[Mapping[int, float], Mapping[int, float]]:
-    """How many bytes each shard gets, less what it gives; and of that, those of keys that expire."""
-    every, expiring = defaultdict[int, float](float), defaultdict[int, float](float)
-    for member, shard, slots in _gifts(k):
+def _net_bytes(k: ClusterState, keys: Mapping[int, int]) -> tuple[Mapping[int, float], Mapping[int, float]]:
+    """Return the net bytes that each shard gains: in total, and in keys with a TTL."""
+    total, expiring = defaultdict[int, float](float), defaultdict[int, float](float)
+    for member, shard, slots in _transfers(k):
         memory = k.view.nodes[member].memory or _UNKNOWN
-        size = memory.data * _part(sum(keys.get(slot, 0) for slot in slots), memory.keys)
-        for one, part in ((shard, size), (member.shard, -size)):
-            every[one] += part
-            expiring[one] += part * _part(memory.expiring, memory.keys)
-    return every, expiring
+        size = memory.data * _fraction(sum(keys.get(slot, 0) for slot in slots), memory.keys)
+        for index, delta in ((shard, size), (member.shard, -size)):
+            total[index] += delta
+            expiring[index] += delta * _fraction(memory.expiring, memory.keys)
+    return total, expiring
 
 
-def _part(some: int, of: int) -> float:
+def _fraction(some: int, of: int) -> float:
     return min(1.0, some / of) if of else 0.0
 
 
 def refusal(found: Sequence[Crowded]) -> Blocked | None:
-    """Why slots must not move: shards would refuse writes. None where none surely would."""
-    full = [one for one in found if one.refuses_writes]
+    """Return `Blocked` if a shard would certainly reject writes after the migration, otherwise None."""
+    full = [entry for entry in found if entry.refuses_writes]
     if not full:
         return None
     return Blocked(
-        f"the slots don't fit into the memory of the shards that are to have them: {_told(full)}, and "
+        f"the slots don't fit into the memory of the shards that are to have them: {_describe(full)}, and "
         f"`{full[0].policy}` refuses writes then",
         "Declare more memory (`resources.limits.memory`, or `config.maxmemory`), more shards, or the shards and slots "
         "as they were.",
-        tuple(Member(one.shard, 0) for one in full),
+        tuple(Member(entry.shard, 0) for entry in full),
     )
 
 
 def warning(found: Sequence[Crowded]) -> str:
-    """What comes of it where slots move all the same; "" where all fits."""
+    """Return a warning about the effect of migrating despite the crowded shards, or "" if there are none."""
     if not found:
         return ""
-    policy, over = found[0].policy, sum(one.needs - one.limit for one in found)
+    policy, over = found[0].policy, sum(entry.needs - entry.limit for entry in found)
     if found[0].stays < found[0].needs:
-        return f"keys will be evicted, {amount(over)} of them, by `{policy}`: {_told(found)}"
-    return f"shards will be full, and `{policy}` refuses writes then: {_told(found)}"
+        return f"keys will be evicted, {amount(over)} of them, by `{policy}`: {_describe(found)}"
+    return f"shards will be full, and `{policy}` refuses writes then: {_describe(found)}"
 
 
-def _told(found: Sequence[Crowded]) -> str:
-    some = [f"shard {one.shard} would need {amount(one.needs, of=one.limit)} of `maxmemory`" for one in found[:_SHOWN]]
-    return ", ".join(some) + (f", and {len(found) - _SHOWN} more" if len(found) > _SHOWN else "")
+def _describe(found: Sequence[Crowded]) -> str:
+    lines = [
+        f"shard {entry.shard} would need {amount(entry.needs, of=entry.limit)} of `maxmemory`"
+        for entry in found[:_MAX_SHOWN]
+    ]
+    return ", ".join(lines) + (f", and {len(found) - _MAX_SHOWN} more" if len(found) > _MAX_SHOWN else "")

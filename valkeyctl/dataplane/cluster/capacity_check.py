@@ -1,4 +1,8 @@
-"""The capacity check that runs against the live cluster before the first slot is migrated."""
+"""The capacity check that runs against the live cluster before the first slot is migrated.
+
+It passes once per `pulumi up` and is not repeated during the migration, because a half-finished rebalance is worse than
+a full shard. Migrations that have already started always continue.
+"""
 
 from __future__ import annotations
 
@@ -19,22 +23,20 @@ from valkeyctl.dataplane.pool import ConnectionPool
 from valkeyctl.dataplane.steps import Action, MigrateSlots, MoveKeys, Wait
 from valkeyctl.dataplane.view import View
 
-# Before the first slot of an `up` moves: does all of it fit?
-#
-# Asked once, and not again while slots move: half a change is worse than a full shard. What was begun goes on to its
-# end.
-
 PATIENCE_S = 20.0
-"""How long servers have until they are told the declared `maxmemory`; agents do that within a second or two."""
+"""How long to wait for the servers to get the desired `maxmemory`. Agents apply it within a second or two."""
 ANSWER_S = 4.0
-"""How long counting the keys may take; who doesn't tell them counts as empty."""
+"""The timeout for counting keys. The slots of a server that does not reply count as empty."""
 
 
 @dataclass
 class CapacityCheck:
-    """`settings` are the declared ones that servers are told while they run. `warn` is told of keys to be evicted.
+    """The state of the capacity check during one `pulumi up`.
 
-    `keys`: how many each slot has that is to move; None as long as nobody has counted them.
+    Attributes:
+        settings: The desired settings that are applied to running servers.
+        warn: Receives a warning if keys will be evicted or shards will be full.
+        keys: The key count of each slot to migrate, or None until it has been queried.
     """
 
     dialer: Dialer
@@ -45,61 +47,65 @@ class CapacityCheck:
     _passed: bool = False
 
     def survey(self, spec: Spec, view: View) -> bool:
-        """Whether slots have to wait for more memory than servers have now. Only reads.
+        """Return whether the slots exceed the servers' current memory limits, so that migration must wait. Read-only.
 
-        Errors: Blocked, where there won't be enough of it either. So it is said before anything is changed.
+        Raises `errors.Blocked` if they do not fit with the desired settings either, before anything has been changed.
         """
         k = ClusterState(spec, view)
         if fits_anyway(k, self.settings) and fits_anyway(k, {}):
             return False
-        keys = self._counted(k, view)
+        keys = self._count_keys(k, view)
         blocked = refusal(crowded(k, keys, self.settings))
         if blocked is not None:
             raise errors.Blocked(blocked.reason, remedy=blocked.remedy, view=view)
         return bool(crowded(k, keys, {}))
 
     def judge(self, spec: Spec, view: View, what: Plan) -> Plan:
-        """The plan, and without what begins to move slots as long as the memory isn't there, or where it won't be.
+        """Return the plan, without new slot migrations if memory settings are pending or the slots do not fit.
 
-        Only reads; a round trip to those who give slots, once.
+        Read-only. Counts the keys on the source nodes once.
         """
-        if self._passed or not isinstance(what, Steps) or all(_rest(step) == step for step in what.actions):
+        if (
+            self._passed
+            or not isinstance(what, Steps)
+            or all(_without_new_slots(step) == step for step in what.actions)
+        ):
             return what
         k, now = ClusterState(spec, view), time.monotonic()
         self._until = self._until or now + PATIENCE_S
-        keys = self._counted(k, view)
-        found, late = crowded(k, keys, {}), self._late(k)
-        # Where all fits either way, nobody waits for memory that comes with the next Pods.
-        if late is not None and now < self._until and (found or crowded(k, keys, self.settings)):
-            return _without_moves(what, late)
-        blocked = refusal(found)
+        keys = self._count_keys(k, view)
+        crowded_shards, pending = crowded(k, keys, {}), self._pending_setting(k)
+        # If the slots fit with both the live and the desired settings, do not wait: those may need new Pods.
+        if pending is not None and now < self._until and (crowded_shards or crowded(k, keys, self.settings)):
+            return _without_moves(what, pending)
+        blocked = refusal(crowded_shards)
         if blocked is not None:
             return _without_moves(what, blocked)
-        if found:
-            self.warn(warning(found))
+        if crowded_shards:
+            self.warn(warning(crowded_shards))
         self._passed = True
         return what
 
-    def _counted(self, k: ClusterState, view: View) -> Mapping[int, int]:
-        """How many keys each slot has that is to move; the servers are asked once."""
+    def _count_keys(self, k: ClusterState, view: View) -> Mapping[int, int]:
+        """Return the key count of each slot to migrate. The servers are queried only once."""
         if self.keys is None:
             with ConnectionPool(self.dialer, timeout_s=ANSWER_S, max_parallel=MAX_SHARDS) as links:
                 self.keys = weigh(links, giving(k), view.endpoints).keys
         return self.keys
 
-    def _late(self, k: ClusterState) -> Wait | None:
-        """Whose memory isn't as declared yet."""
+    def _pending_setting(self, k: ClusterState) -> Wait | None:
+        """Return a wait for the first primary whose memory settings differ from the desired ones, or None."""
         for shard in decide_shards(k):
             memory = shard.primary.memory if shard.primary is not None and shard.index < k.spec.shards else None
-            told = {LIMIT: str(memory.limit), POLICY: memory.policy} if memory is not None else {}
-            for name, value in told.items():
+            live = {LIMIT: str(memory.limit), POLICY: memory.policy} if memory is not None else {}
+            for name, value in live.items():
                 if shard.primary is not None and self.settings.get(name, value) != value:
                     return Wait(shard.primary.member, f"it has the declared {name}, before slots move")
         return None
 
 
-def _rest(step: Action) -> Action | None:
-    """What is left of a step when no slot begins to move; None where that is nothing."""
+def _without_new_slots(step: Action) -> Action | None:
+    """Return the step without the slots whose migration has not started, or None if nothing remains."""
     if isinstance(step, MigrateSlots):
         return None
     if isinstance(step, MoveKeys) and step.slots != step.begun:
@@ -108,7 +114,7 @@ def _rest(step: Action) -> Action | None:
 
 
 def _without_moves(what: Steps, why: Wait | Blocked) -> Plan:
-    actions = tuple(rest for step in what.actions if (rest := _rest(step)) is not None)
+    actions = tuple(remainder for step in what.actions if (remainder := _without_new_slots(step)) is not None)
     if isinstance(why, Wait):
         return replace(what, steps=(*actions, *what.waits, why))
     blocked = together([why, *([what.blocked] if what.blocked else [])])

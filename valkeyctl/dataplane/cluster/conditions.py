@@ -21,7 +21,7 @@ DISKS = "DisksWritten"
 
 
 class Phase(StrEnum):
-    """Where an instance stands, in one word."""
+    """The one-word summary of an instance's state."""
 
     INITIALIZING = "Initializing"
     REBALANCING = "Rebalancing"
@@ -33,7 +33,7 @@ class Phase(StrEnum):
 
 
 class Status(StrEnum):
-    """The status of a condition, as Kubernetes spells it."""
+    """The status of a condition, with the values that Kubernetes uses."""
 
     TRUE = "True"
     FALSE = "False"
@@ -42,7 +42,7 @@ class Status(StrEnum):
 
 @dataclass(frozen=True)
 class Condition:
-    """One aspect of the state. `reason` is one word in CamelCase, `message` a sentence for a person ("" when True)."""
+    """A Kubernetes-style condition. `reason` is one CamelCase word; `message` is for display and empty when True."""
 
     type: str
     status: Status
@@ -52,7 +52,10 @@ class Condition:
 
 @dataclass(frozen=True)
 class MemberReport:
-    """One member: `state` is "primary", "replica" or why it isn't known; the rest is empty where it isn't known."""
+    """The status of one member.
+
+    `state` is "primary", "replica" or the reason why the member could not be observed. Unknown fields are empty.
+    """
 
     member: Member
     pod: str
@@ -66,10 +69,12 @@ class MemberReport:
 
 @dataclass(frozen=True)
 class Report:
-    """What an observation means.
+    """The status of an instance, derived from one observation.
 
-    `primaries` names each shard's primary ("s0" → Pod), shards without a live one left out. `layout` gives the slots
-    that each shard's members own now. `server_version` is "" when nobody answered, and "8.1.8, 9.1.2" when they differ.
+    Attributes:
+        primaries: The Pod name of each shard's primary, by shard name ("s0"). Omits shards without a live primary.
+        layout: The slots that each shard currently owns.
+        server_version: The versions of the servers that responded, e.g. "8.1.8, 9.1.2", or "" if none did.
     """
 
     phase: Phase
@@ -80,22 +85,22 @@ class Report:
     members: tuple[MemberReport, ...]
 
     def condition(self, kind: str) -> Condition:
-        """The condition of a type. Raises KeyError for an unknown one."""
+        """Return the condition of type `kind`. Raises KeyError if there is none."""
         return {condition.type: condition for condition in self.conditions}[kind]
 
 
 def report(spec: Spec, view: View) -> Report:
-    """What the observation means. Pure.
+    """Derive the phase, conditions and member table from an observation. Pure.
 
-    The phase is Ready exactly when `plan` says Done and no member with a volume fails to write to it: no plan can make
-    room on a disk.
+    The phase is Ready exactly when `plan` returns `Done` and no member fails to write to its PVC. Disks are checked
+    separately because no plan step can free disk space.
     """
     k = ClusterState(spec, view)
     shards = decide_shards(k)
-    what = plan(spec, view)
+    current_plan = plan(spec, view)
     owners = {shard.index: shard.primary for shard in shards if shard.primary and shard.primary.member in k.owned}
     conditions = (
-        _ready(what),
+        _ready(current_plan),
         _members_present(k),
         _members_known(k),
         _slots_covered(k, shards),
@@ -104,8 +109,8 @@ def report(spec: Spec, view: View) -> Report:
         _serving(k),
         *((disks_written(k.nodes.values()),) if spec.persistent else ()),
     )
-    phase = _phase(k, what)
-    failing = [one for one in conditions if one.type == DISKS and one.status is Status.FALSE]
+    phase = _phase(k, current_plan)
+    failing = [condition for condition in conditions if condition.type == DISKS and condition.status is Status.FALSE]
     if phase is Phase.READY and failing:
         phase, conditions = Phase.DEGRADED, (not_ready(failing), *conditions[1:])
     return Report(
@@ -119,7 +124,7 @@ def report(spec: Spec, view: View) -> Report:
 
 
 def _layout(k: ClusterState) -> Layout:
-    """What each shard owns; of those that are leaving, as long as they own something."""
+    """Return the slots that each shard owns, including leaving shards that still own some."""
     shards = max((k.spec.shards, *(member.shard + 1 for member in k.owned)))
     return tuple(union(v for m, v in k.owned.items() if m.shard == shard) for shard in range(shards))
 
@@ -154,26 +159,26 @@ def _members_present(k: ClusterState) -> Condition:
     if not missing:
         return Condition("MembersPresent", Status.TRUE, "AllAnswer")
     absent = [str(member) for member, outcome in missing.items() if isinstance(outcome, Absent)]
-    silent = {member: outcome for member, outcome in missing.items() if not isinstance(outcome, Absent)}
+    unreachable = {member: outcome for member, outcome in missing.items() if not isinstance(outcome, Absent)}
     parts = [f"no running Pod: {', '.join(absent)}"] if absent else []
-    parts += [outcome.detail for outcome in silent.values()]
-    whys = {"".join(word.capitalize() for word in outcome.why.split()) for outcome in silent.values()}
-    reason = "PodAbsent" if absent else whys.pop() if len(whys) == 1 else "NoAnswer"
+    parts += [outcome.detail for outcome in unreachable.values()]
+    reasons = {"".join(word.capitalize() for word in outcome.why.split()) for outcome in unreachable.values()}
+    reason = "PodAbsent" if absent else reasons.pop() if len(reasons) == 1 else "NoAnswer"
     return Condition("MembersPresent", Status.FALSE, reason, few(parts))
 
 
 def _members_known(k: ClusterState) -> Condition:
     nodes = list(k.nodes.values())
-    strangers = [f"{a.member} doesn't know {b.member}" for a in nodes for b in nodes if a is not b and not knows(a, b)]
-    gone = [
+    unknown = [f"{a.member} doesn't know {b.member}" for a in nodes for b in nodes if a is not b and not knows(a, b)]
+    stale = [
         f"{', '.join(map(str, sorted(g.told_by)))} {'remembers' if len(g.told_by) == 1 else 'remember'} {g}"
         for g in k.ghosts
-        # Who is away is rightly remembered.
+        # A node that may return is not a stale entry.
         if g.kind is not Kind.AWAY
     ]
-    if strangers or gone:
-        reason = "NotAllKnown" if strangers else "StaleEntries"
-        return Condition("MembersKnown", Status.FALSE, reason, few([*strangers, *gone]))
+    if unknown or stale:
+        reason = "NotAllKnown" if unknown else "StaleEntries"
+        return Condition("MembersKnown", Status.FALSE, reason, few([*unknown, *stale]))
     return _unless_missing(k, "MembersKnown", "AllKnown")
 
 
@@ -182,20 +187,20 @@ def _slots_covered(k: ClusterState, shards: Sequence[Shard]) -> Condition:
     target = k.target[: k.spec.shards]
     lacking = {shard: wanted - owned[shard] for shard, wanted in enumerate(target) if wanted - owned[shard]}
     if lacking:
-        nobody = union(lacking.values()) - union(k.owned.values())
-        reason = "SlotsWithoutOwner" if nobody else "SlotsElsewhere"
-        told = [f"shard {shard} lacks slots {slots}" for shard, slots in lacking.items()]
-        status = Status.UNKNOWN if nobody and k.awaited else Status.FALSE
-        return Condition("SlotsCovered", status, reason, few(told))
+        unowned = union(lacking.values()) - union(k.owned.values())
+        reason = "SlotsWithoutOwner" if unowned else "SlotsElsewhere"
+        messages = [f"shard {shard} lacks slots {slots}" for shard, slots in lacking.items()]
+        status = Status.UNKNOWN if unowned and k.awaited else Status.FALSE
+        return Condition("SlotsCovered", status, reason, few(messages))
     primaries = [shard.primary for shard in shards if shard.primary is not None]
-    differs = [
+    disagreements = [
         f"{node.member} sees the slots of {primary.member} otherwise"
         for node in k.nodes.values()
         for primary in primaries
         if not agrees(k, node, primary)
     ]
-    if differs:
-        return Condition("SlotsCovered", Status.FALSE, "NotAgreed", few(differs))
+    if disagreements:
+        return Condition("SlotsCovered", Status.FALSE, "NotAgreed", few(disagreements))
     return Condition("SlotsCovered", Status.TRUE, "AsPlanned")
 
 
@@ -237,22 +242,24 @@ class _Writes(Protocol):
 
 
 def disks_written(nodes: Iterable[_Writes]) -> Condition:
-    """Of members with volumes; without them a disk holds nothing that counts."""
+    """Return the DisksWritten condition. It applies only to members with PVCs."""
     failing = [f"{node.member}: {node.disk_trouble}" for node in nodes if node.disk_trouble]
     if not failing:
         return Condition(DISKS, Status.TRUE, "AllWritten")
-    told = f"{few(failing)}; it refuses writes until there is room: `persistence.size` can grow"
-    return Condition(DISKS, Status.FALSE, "WriteFailed", told)
+    message = f"{few(failing)}; it refuses writes until there is room: `persistence.size` can grow"
+    return Condition(DISKS, Status.FALSE, "WriteFailed", message)
 
 
 def not_ready(amiss: Sequence[Condition]) -> Condition:
-    """The condition Ready where servers are as planned, and yet `amiss`, at least one, isn't as it should be."""
-    told = "; ".join(f"{one.type} is {one.status} ({one.message or one.reason})" for one in amiss)
-    return Condition("Ready", Status.FALSE, amiss[0].reason, told)
+    """Return Ready=False for an instance whose plan is done but that has unhealthy conditions (at least one)."""
+    message = "; ".join(
+        f"{condition.type} is {condition.status} ({condition.message or condition.reason})" for condition in amiss
+    )
+    return Condition("Ready", Status.FALSE, amiss[0].reason, message)
 
 
 def _unless_missing(k: ClusterState, kind: str, reason: str) -> Condition:
-    """True of all members; of those that didn't answer it isn't known."""
+    """Return a True condition, or Unknown if a required member did not respond."""
     if not k.awaited:
         return Condition(kind, Status.TRUE, reason)
     names = ", ".join(str(member) for member in k.awaited)
@@ -279,7 +286,7 @@ def _member(k: ClusterState, shards: Sequence[Shard], member: Member) -> MemberR
 
 
 def few(texts: Iterable[str]) -> str:
-    """The first few, and how many more there are: a status is read by people, and kept small."""
-    told = list(texts)
-    more = f"; and {len(told) - 5} more" if len(told) > 5 else ""
-    return "; ".join(told[:5]) + more
+    """Join the first five texts and count the rest, to keep the status short."""
+    items = list(texts)
+    more = f"; and {len(items) - 5} more" if len(items) > 5 else ""
+    return "; ".join(items[:5]) + more

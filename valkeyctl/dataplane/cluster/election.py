@@ -1,33 +1,34 @@
-"""Waiting for the result of a `CLUSTER FAILOVER` election."""
+"""Waiting for the result of a `CLUSTER FAILOVER` election, and retrying it.
+
+A replica requests votes only once. The request is lost if a cluster bus link is being replaced, which happens after
+every `CLUSTER MEET`: a node closes its old link when a peer connects again. The replica then waits until the failover
+times out, and the primary pauses writes for that long (measured: 5 s, in one of 100 switchovers). Repeating the command
+starts a new election with a higher epoch (measured: 0.2 s).
+"""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable
 
-# Elections that a replica was asked to call, seen through, since writes wait meanwhile.
-#
-# A replica sends its request for votes once. It is lost where a link between two servers is just being replaced, as
-# after each introduction: whoever hears a node on another connection closes the one that it had. The replica then waits
-# for votes until it gives up, and a primary that hands over holds back all writes for as long: 5 s measured, in one of
-# a hundred handovers. Asked again, a replica begins anew, with a newer epoch: 0.2 s measured.
-
 ASK_AGAIN_AFTER_S = (0.15, 0.3, 0.6)
-"""Ever later, so that an election that takes long on a busy machine isn't begun anew for ever. The last has all the
-time that servers give it.
+"""The delays before each retry.
+
+They grow so that a slow election on a busy machine is not restarted forever. The last attempt gets the server's full
+timeout.
 """
-_LOOK_EVERY_S = 0.01
+_POLL_INTERVAL_S = 0.01
 
 
 def see_through(is_over: Callable[[], bool], ask_again: Callable[[], object]) -> None:
-    """Wait for what a replica has just been asked for, at most 1 s, and ask again meanwhile.
+    """Poll `is_over` for about 1 s at most, and call `ask_again` after each delay in `ASK_AGAIN_AFTER_S`.
 
-    Says nothing of what came of it: who asked looks again. Raises what the two raise.
+    Does not report the result; the caller must observe again. Errors from the callbacks propagate.
     """
     for pause_s in ASK_AGAIN_AFTER_S:
         deadline = time.monotonic() + pause_s
         while time.monotonic() < deadline:
             if is_over():
                 return
-            time.sleep(_LOOK_EVERY_S)
+            time.sleep(_POLL_INTERVAL_S)
         ask_again()

@@ -14,55 +14,56 @@ from valkeyctl.dataplane.steps import Forget, Introduce, Leave, LeaveForeignClus
 from valkeyctl.dataplane.view import JobState, NodeView, Role
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Make every member know every other, at the address that it has now.
+# CLUSTER MEET: every member must know every other member at its current address.
 
 MANY = 32
-"""Members of which each calls on but one stranger at a time. Gossip spreads the rest as soon: whoever hears of a
-stranger calls on it, and calls from both sides cost the servers twice. A new address of somebody known isn't believed
-so soon.
+"""The member count above which each node meets only one unknown node per pass.
+
+Gossip spreads the rest just as fast: a node connects to every node that it learns of, and handshakes from both sides
+double the load. Gossip is slower to update the address of a known node, so those MEETs are not limited.
 """
 
 
 def introduce_members(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder, *, apart: Set[Member]) -> None:
-    """Introduce each pair of members that doesn't know each other, directly.
+    """Plan a `CLUSTER MEET` for each pair of members that do not know each other, except for those in `apart`.
 
-    A single seed would leave the rest to gossip, which takes a second or more; directly it takes a fifth of that. Pairs
-    whose entry is stale, because one came back under a new address, are introduced again in the same way; the servers
-    recognise one another by id and correct the address. Nobody is introduced to who is `apart`.
+    Meeting a single seed would leave the rest to gossip, which takes a second or more; direct MEETs take a fifth of
+    that. A MEET also repairs the entry of a node that came back with a new IP, because nodes recognize each other by
+    ID.
     """
     nodes = [node for member, node in k.nodes.items() if member not in apart]
-    # An epoch can be set only on a node that knows nobody, so that comes first; and what two strangers both claim has
-    # to be settled before they meet, or the server settles it by deleting one side's keys.
+    # SET-CONFIG-EPOCH works only on a node without peers, so it comes first. Conflicting slot claims must also be
+    # resolved before the nodes meet, or Valkey resolves them by deleting one side's keys.
     postponed = bool(k.disputes) or any(isinstance(step, SetEpoch) for step in found.actions)
-    under_way = {node.member: _under_way(node) for node in nodes}
+    handshakes = {node.member: _handshake_addresses(node) for node in nodes}
     primaries = frozenset(shard.primary.member for shard in shards if shard.primary is not None)
     for i, node in enumerate(nodes):
         unknown = [other for other in (*nodes[i + 1 :], *nodes[:i]) if not knows(node, other)]
         if unknown:
             names = ", ".join(str(other.member) for other in unknown[:3])
             more = f" and {len(unknown) - 3} more" if len(unknown) > 3 else ""
-            # While a dispute keeps them apart there is nothing to wait for.
+            # While a conflict postpones the MEET, waiting cannot help.
             (found.symptom if k.disputes else found.wait)(node.member, f"it knows {names}{more}")
-        # A link that is down to the right address the server restores itself.
-        fresh = [
+        # The server reconnects by itself if it has the right address.
+        to_meet = [
             other
             for other in unknown
             if not has_address(node, other)
-            and _place(other) not in under_way[node.member]
-            and _place(node) not in under_way[other.member]
-            and (has_address(other, node) or _goes_first(node.member, other.member, primaries))
+            and _address_of(other) not in handshakes[node.member]
+            and _address_of(node) not in handshakes[other.member]
+            and (has_address(other, node) or _initiates_meet(node.member, other.member, primaries))
         ]
         if len(nodes) > MANY:
-            fresh = [other for other in fresh if other.node_id in node.peers] or fresh[:1]
+            to_meet = [other for other in to_meet if other.node_id in node.peers] or to_meet[:1]
         if not postponed:
-            for other in fresh:
+            for other in to_meet:
                 found.do(Introduce(node.member, other.member))
 
 
 def remind_of_slots(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder) -> bool:
-    """Let primaries tell their slots to members that know them and not their slots; returns whether all agree.
+    """Plan for primaries to announce their slots to peers with an outdated view. Return whether all nodes agree.
 
-    Otherwise that waits for the next ping between the two, which may take half a node timeout.
+    Otherwise the peer would be updated only by the next ping, which may take half the node timeout.
     """
     agreed = True
     for primary in (shard.primary for shard in shards if shard.primary is not None):
@@ -75,7 +76,7 @@ def remind_of_slots(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder
                 node is not primary
                 and primary.slots
                 and not k.disputes
-                # While slots are moved, this changes faster than it could be told.
+                # During a migration, ownership changes faster than it could be announced.
                 and not found.to_move
                 and knows(node, primary)
                 and knows(primary, node)
@@ -85,7 +86,7 @@ def remind_of_slots(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder
 
 
 def agrees(k: ClusterState, node: NodeView, primary: NodeView) -> bool:
-    """Whether `node` sees the shard's primary as such, with just the slots that it owns."""
+    """Return whether `node` sees `primary` as a primary with exactly the slots that it owns."""
     owned = k.owned.get(primary.member)
     bits = owned.bits if owned is not None else 0
     if node.node_id == primary.node_id:
@@ -94,22 +95,22 @@ def agrees(k: ClusterState, node: NodeView, primary: NodeView) -> bool:
     return peer is not None and not peer.handshake and peer.role is Role.PRIMARY and peer.slots.bits == bits
 
 
-def _goes_first(one: Member, other: Member, primaries: Set[Member]) -> bool:
-    """Whether `one` of two strangers calls on the other.
+def _initiates_meet(one: Member, other: Member, primaries: Set[Member]) -> bool:
+    """Return whether `one` sends the MEET when two members do not know each other.
 
-    Who calls hears the other's slots at once, and the other hears the caller's only at the next ping. So members
-    without slots call on primaries.
+    The sender learns the receiver's slots at once, but the receiver learns the sender's only at the next ping. Members
+    without slots therefore send the MEET to primaries.
     """
     return (one in primaries, one) < (other in primaries, other)
 
 
 def expects(node: NodeView, other: NodeView) -> bool:
-    """Whether `node` is being introduced to `other`."""
-    return _place(other) in _under_way(node)
+    """Return whether `node` has a handshake with `other` in progress."""
+    return _address_of(other) in _handshake_addresses(node)
 
 
 def knows(node: NodeView, other: NodeView) -> bool:
-    """Whether `node` has a standing link to `other`, at the address that `other` has now."""
+    """Return whether `node` has a healthy cluster bus link to the current address of `other`."""
     peer = node.peers.get(other.node_id)
     if peer is None or not peer.linked or peer.failed or peer.suspect:
         return False
@@ -117,26 +118,26 @@ def knows(node: NodeView, other: NodeView) -> bool:
 
 
 def has_address(node: NodeView, other: NodeView) -> bool:
-    """Whether `node` knows `other` at the address that it has now, linked or not."""
+    """Return whether `node` has the current address of `other`, whether or not the link is connected."""
     peer = node.peers.get(other.node_id)
     if peer is None or peer.handshake:
         return False
-    place = (_plain(peer.address), peer.port, peer.bus_port)
-    return place == (_plain(other.endpoint.address), other.endpoint.port, other.endpoint.bus_port)
+    location = (_normalize_ip(peer.address), peer.port, peer.bus_port)
+    return location == (_normalize_ip(other.endpoint.address), other.endpoint.port, other.endpoint.bus_port)
 
 
-def _place(node: NodeView) -> tuple[str, int]:
-    return _plain(node.endpoint.address), node.endpoint.port
+def _address_of(node: NodeView) -> tuple[str, int]:
+    return _normalize_ip(node.endpoint.address), node.endpoint.port
 
 
-def _under_way(node: NodeView) -> frozenset[tuple[str, int]]:
-    """Where an introduction that `node` has begun leads to."""
-    return frozenset((_plain(peer.address), peer.port) for peer in node.peers.values() if peer.handshake)
+def _handshake_addresses(node: NodeView) -> frozenset[tuple[str, int]]:
+    """Return the addresses with which `node` has a handshake in progress."""
+    return frozenset((_normalize_ip(peer.address), peer.port) for peer in node.peers.values() if peer.handshake)
 
 
 @lru_cache(maxsize=4096)
-def _plain(address: str) -> str:
-    """The usual spelling of an address: IPv6 has several."""
+def _normalize_ip(address: str) -> str:
+    """Return the canonical form of an IP address; IPv6 addresses have several spellings."""
     try:
         return str(ip_address(address))
     except ValueError:
@@ -144,25 +145,25 @@ def _plain(address: str) -> str:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Let go of the members of a shard that is leaving, once it has given away all it had.
+# Scale-in: remove the members of a leaving shard once it is drained.
 
 
 def release_members(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder) -> None:
-    """Make what is empty and leaves forget all others, under a new id. Its former one, which is nobody's from then on,
-    the others forget like that of any node that is gone.
+    """Plan a `CLUSTER RESET HARD` for each drained leaving member, primary or replica.
 
-    In that order: whoever is forgotten is banned, and may be taken back at any time, or introduce itself. Where the
-    others forgot it first, a run that stopped in between would leave a member that some ban for a minute. At the end it
-    is as empty as a new one, and so is its disk: should it come back, nothing has to be disbelieved. Replicas go like
-    their primaries; nothing attaches them elsewhere. An introduction that is under way is let end before, or time out:
-    reset in the middle of it, the two would know each other at its end.
+    The other nodes then forget its old ID like that of any node that is gone. The reset must come first: `CLUSTER
+    FORGET` bans an ID for a minute, so a run that stopped between a FORGET and the reset would leave a live member that
+    some nodes ban, although it may rejoin or be added back to the spec at any time. Afterward its memory and disk are
+    empty, so it can safely return as a new node.
+
+    Handshakes in progress must finish or time out first, or they would reconnect the node after the reset.
     """
     election_due = any(shard.heirs and shard.problem is None for shard in shards)
-    for ghost in k.ghosts:
-        if _has_left_unseen(k, ghost):
-            _forget_unseen(k, ghost, found, election_due=election_due)
+    for stale in k.ghosts:
+        if _is_drained_and_missing(k, stale):
+            _forget_drained(k, stale, found, election_due=election_due)
     for node in k.released.values():
-        knowing = [other for other in k.nodes.values() if node.node_id in other.peers]
+        aware = [other for other in k.nodes.values() if node.node_id in other.peers]
         if node.role is Role.PRIMARY and node.keys:
             found.refuse(
                 f"{node.member} is leaving and owns no slots, and holds {node.keys} keys",
@@ -173,32 +174,33 @@ def release_members(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder
             found.symptom(node.member, "it leaves when an election is over")
         elif any(expects(other, node) or expects(node, other) for other in k.nodes.values()):
             found.wait(node.member, "nobody is being introduced to it any more")
-        elif any(other.primary_id == node.node_id or _believes(other, node) for other in knowing):
+        elif any(other.primary_id == node.node_id or _sees_as_owner(other, node) for other in aware):
             found.wait(node.member, "nobody believes any more that it owns something")
-        elif knowing or node.peers:
+        elif aware or node.peers:
             found.do(Leave(node.member))
 
 
-def _has_left_unseen(k: ClusterState, ghost: StaleNode) -> bool:
-    """Whether a node is a leaving member that doesn't answer, of a shard that has nothing to give any more."""
+def _is_drained_and_missing(k: ClusterState, ghost: StaleNode) -> bool:
+    """Return whether the node is a leaving member that does not respond and whose shard is drained."""
     if ghost.member is None or ghost.member not in k.spec.leaving or ghost.kind is not Kind.AWAY:
         return False
     return ghost.node_id not in k.lost and ghost.member.shard not in k.draining
 
 
-def _forget_unseen(k: ClusterState, ghost: StaleNode, found: PlanBuilder, *, election_due: bool) -> None:
-    """Forget such a node: remembered, it would be one of the cluster again, with old data, should its disk come back.
+def _forget_drained(k: ClusterState, ghost: StaleNode, found: PlanBuilder, *, election_due: bool) -> None:
+    """Forget an unreachable leaving member, so that it cannot rejoin with old data if its PVC is reused.
 
-    One that the others still reach would come back by itself. They are given the time to miss it; where they don't, it
-    is left to be forgotten when its Pod has gone.
+    A node that its peers still reach would rejoin by itself. They get `PATIENCE_S` to detect a failure; if they do not,
+    the node is forgotten after its Pod is deleted.
     """
-    tellers = sorted(ghost.told_by.keys() & k.view.nodes.keys())
+    reporters = sorted(ghost.told_by.keys() & k.view.nodes.keys())
     if ghost.seen_alive:
-        # One that loads a dataset, too: nobody needs that any more, and it may take an hour, or end each time.
+        # The limit also applies to a loading node: its data is no longer needed, and loading may take an hour or fail
+        # repeatedly.
         if ghost.member is not None and k.view.missing[ghost.member].for_s < PATIENCE_S:
-            found.wait(tellers[0], f"{ghost}, which leaves, answers, or the others miss it too")
+            found.wait(reporters[0], f"{ghost}, which leaves, answers, or the others miss it too")
         return
-    for member in tellers:
+    for member in reporters:
         if election_due:
             found.symptom(member, f"it forgets {ghost} when an election is over")
         elif ghost.told_by[member].slots:
@@ -211,62 +213,62 @@ def _forget_unseen(k: ClusterState, ghost: StaleNode, found: PlanBuilder, *, ele
             found.do(Forget(member, ghost.node_id, str(ghost.member), ghost.member))
 
 
-def _believes(other: NodeView, node: NodeView) -> bool:
+def _sees_as_owner(other: NodeView, node: NodeView) -> bool:
     return bool(other.peers[node.node_id].slots)
 
 
 def has_open_slots(node: NodeView, ghost: StaleNode) -> bool:
-    """Whether slots are open between the two. Who forgets a node closes them."""
+    """Return whether `node` has slots open with the stale node. `CLUSTER FORGET` would close them."""
     return ghost.node_id in (*node.migrating.values(), *node.importing.values())
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Forget nodes that exist no more, on all members in one round; never one whose data may be saved.
+# CLUSTER FORGET: remove nodes that are permanently gone, but never one whose data may still be recovered.
 
 
 def forget_the_gone(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder) -> None:
-    """Forget every node that is gone for good, wherever it is known.
+    """Plan a `CLUSTER FORGET` for every permanently gone node, on every member that knows it.
 
-    Not while it is remembered as the owner of slots that somebody may take over: an election for it would end. Nor any
-    other while an election is due anywhere: what members believe of one another is best left alone in the middle of it.
+    A node is kept while it is the recorded owner of slots that a replica may take over, because forgetting it would
+    abort the election. No node is forgotten while any election is pending, to keep the node tables stable.
 
-    A member bans a forgotten node for a minute; all members forget it in the same round, so that none can bring it back
-    by gossip after that. One that didn't answer may do so, and it is forgotten again. A member that still replicates it
-    can't forget it; it is attached elsewhere first.
+    The ban after a FORGET lasts a minute, so all members forget the node in the same pass; otherwise gossip would bring
+    it back. If an unreachable member does bring it back, it is forgotten again. A replica cannot forget its own primary
+    and is attached to another one first.
     """
     election_due = any(shard.heirs and shard.problem is None for shard in shards)
     given_up = frozenset[str]().union(*(shard.given_up for shard in shards))
-    for ghost in k.ghosts:
-        if ghost.kind is Kind.UNDECLARED and ghost.node_id not in k.lost and _was_taken_out(k, ghost):
-            # The others notice within the node timeout that its Pod has gone, and forget it then.
-            found.wait(min(ghost.told_by), f"{ghost}, which isn't declared any more, has gone")
+    for stale in k.ghosts:
+        if stale.kind is Kind.UNDECLARED and stale.node_id not in k.lost and _is_removed_replica(k, stale):
+            # Its peers detect within the node timeout that its Pod is gone. It is forgotten then.
+            found.wait(min(stale.told_by), f"{stale}, which isn't declared any more, has gone")
             continue
-        if ghost.kind is not Kind.GONE or (ghost.node_id in k.lost and ghost.node_id not in given_up):
+        if stale.kind is not Kind.GONE or (stale.node_id in k.lost and stale.node_id not in given_up):
             continue
-        if k.strangers and ghost.member is None:
-            continue  # It may be one of theirs, and they would forget it too.
-        if k.may_be_back(ghost) and any(has_open_slots(node, ghost) for node in k.view.nodes.values()):
-            continue  # It may hold keys of them; `close_open_slots` waits for it.
-        for member in sorted(ghost.told_by.keys() & k.nodes.keys()):
+        if k.strangers and stale.member is None:
+            continue  # It may belong to the foreign cluster, and the FORGET would spread there.
+        if k.may_be_back(stale) and any(has_open_slots(node, stale) for node in k.view.nodes.values()):
+            continue  # It may hold keys of these slots; `close_open_slots` waits for it.
+        for member in sorted(stale.told_by.keys() & k.nodes.keys()):
             if election_due:
-                found.symptom(member, f"it forgets {ghost}")
-            elif k.nodes[member].primary_id == ghost.node_id:
-                found.symptom(member, f"it replicates another node than {ghost}")
+                found.symptom(member, f"it forgets {stale}")
+            elif k.nodes[member].primary_id == stale.node_id:
+                found.symptom(member, f"it replicates another node than {stale}")
             else:
-                name = str(ghost.member or ghost.host or ghost.address or "a node")
-                found.do(Forget(member, ghost.node_id, name, ghost.member))
+                name = str(stale.member or stale.host or stale.address or "a node")
+                found.do(Forget(member, stale.node_id, name, stale.member))
 
 
-def _was_taken_out(k: ClusterState, ghost: StaleNode) -> bool:
-    """Whether it was a member of a declared shard that has fewer replicas now."""
+def _is_removed_replica(k: ClusterState, ghost: StaleNode) -> bool:
+    """Return whether the node is a member of a remaining shard that was removed by lowering `replicas`."""
     return ghost.member is not None and ghost.member.shard < k.spec.shards and ghost.member.ordinal > k.spec.replicas
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Touch nothing that belongs to somebody else, and part from it where nobody loses anything by that.
+# Foreign nodes: never modify them, and separate from them only if no data is lost.
 #
-# Members can't shake off a stranger that lives: it introduces itself again, and a FORGET spreads to the strangers, who
-# then forget one another. So whoever of ours has nothing leaves them instead, and what has something stays (ADR 0009).
+# FORGET cannot remove a live foreign node: it sends MEET again, and the FORGET spreads to the foreign nodes, which then
+# forget each other. Instead, our empty members leave the foreign cluster, and members with data stay (ADR 0009).
 
 PART = (
     "Nobody can tell whose slots count. First keep the two sides from each other's cluster bus (a NetworkPolicy, a "
@@ -285,42 +287,43 @@ MAY_BE_THERE = (
 
 
 TAKEN_BACK_S = 20.0
-"""How long whose it is may take to have it back: its own agents do that, or an `up` of the same stack."""
+"""How long to wait for a foreign node to be reclaimed by its own agents or by a `pulumi up` of the same stack."""
 
 
 def keep_to_ours(k: ClusterState, found: PlanBuilder) -> bool:
-    """Whether the other rules may go on: not where a step could reach what isn't ours, or two nodes pass for one.
+    """Plan the separation from foreign nodes, and return whether the other rules may run.
 
-    Beside a stranger that owns nothing they may, and give nobody slots that have no owner, since they can't be sure. It
-    is left for a person, who alone can write to it.
+    They may not if a step could affect a foreign cluster or two members have the same node ID. They may if the foreign
+    nodes own no slots, but unowned slots are then not assigned, because their ownership is uncertain. Such a node is
+    reported to the user, because this program never sends commands to it.
     """
-    if _refuse_twins(k, found):
+    if _refuse_duplicate_ids(k, found):
         return False
-    leaving = _who_leaves(k)
+    leaving = _members_to_reset(k)
     for member in sorted(leaving):
         if any(peer.handshake and peer.linked for peer in k.view.nodes[member].peers.values()):
-            # Reset in the middle of an introduction, the two would know each other at its end.
+            # A handshake in progress would reconnect the node after the reset.
             found.wait(member, "nobody is being introduced to it any more")
         else:
             found.do(LeaveForeignCluster(member))
-    entangled = any(_has_part(k, ghost) for ghost in k.strangers)
+    entangled = any(_may_hold_data(k, stale) for stale in k.strangers)
     remedy = RESET_IT if not entangled else PART if k.owned or k.loss_accepted else MAY_BE_THERE
     passes_in_s = 0.0 if entangled else TAKEN_BACK_S
-    for ghost in k.strangers:
-        _refuse(ghost, sorted(ghost.told_by.keys() - leaving), remedy, passes_in_s, found)
-    for ghost in k.ghosts:
-        if ghost.kind is Kind.SILENT:
-            found.wait(min(ghost.told_by), f"{ghost}, which owns slots {ghost.claims}, answers or is missed by all")
-        elif ghost.kind is Kind.UNNAMED:
-            found.wait(min(ghost.told_by), f"it hears the name of {ghost}, or misses it")
-    silent = any(ghost.kind is Kind.SILENT for ghost in k.ghosts)
+    for stale in k.strangers:
+        _refuse_foreign(stale, sorted(stale.told_by.keys() - leaving), remedy, passes_in_s, found)
+    for stale in k.ghosts:
+        if stale.kind is Kind.SILENT:
+            found.wait(min(stale.told_by), f"{stale}, which owns slots {stale.claims}, answers or is missed by all")
+        elif stale.kind is Kind.UNNAMED:
+            found.wait(min(stale.told_by), f"it hears the name of {stale}, or misses it")
+    silent = any(stale.kind is Kind.SILENT for stale in k.ghosts)
     return not (leaving or entangled or silent)
 
 
-def _refuse_twins(k: ClusterState, found: PlanBuilder) -> bool:
-    """Whether there are any."""
-    twins = [m for m, node in k.nodes.items() if k.view.member_of_id[node.node_id] != m]
-    for member in twins:
+def _refuse_duplicate_ids(k: ClusterState, found: PlanBuilder) -> bool:
+    """Add a problem for members that share a node ID, and return whether there are any."""
+    duplicates = [m for m, node in k.nodes.items() if k.view.member_of_id[node.node_id] != m]
+    for member in duplicates:
         other = k.view.member_of_id[k.nodes[member].node_id]
         found.refuse(
             f"{member} and {other} are one node to the cluster: they have the same node id",
@@ -328,21 +331,23 @@ def _refuse_twins(k: ClusterState, found: PlanBuilder) -> bool:
             member,
             other,
         )
-    return bool(twins)
+    return bool(duplicates)
 
 
-def _refuse(ghost: StaleNode, tellers: Sequence[Member], remedy: str, passes_in_s: float, found: PlanBuilder) -> None:
+def _refuse_foreign(
+    ghost: StaleNode, tellers: Sequence[Member], remedy: str, passes_in_s: float, found: PlanBuilder
+) -> None:
     if tellers:
         owns = f", which owns slots {ghost.claims}" if ghost.claims else ""
-        what = (
+        reason = (
             f"{', '.join(map(str, tellers))} {'is' if len(tellers) == 1 else 'are'} in one cluster with {ghost}{owns}; "
             "that node belongs to somebody else"
         )
-        found.problems.append(Blocked(what, remedy, tuple(tellers), passes_in_s))
+        found.problems.append(Blocked(reason, remedy, tuple(tellers), passes_in_s))
 
 
-def _has_part(k: ClusterState, ghost: StaleNode) -> bool:
-    """Whether a stranger owns slots, or is given some or gives them: keys may be there that count."""
+def _may_hold_data(k: ClusterState, ghost: StaleNode) -> bool:
+    """Return whether a foreign node owns slots or takes part in a migration, so that it may hold needed keys."""
     return bool(ghost.claims) or any(
         has_open_slots(node, ghost)
         or any(job.other_id == ghost.node_id and job.state is JobState.RUNNING for job in node.jobs)
@@ -350,23 +355,26 @@ def _has_part(k: ClusterState, ghost: StaleNode) -> bool:
     )
 
 
-def _who_leaves(k: ClusterState) -> Set[Member]:
-    """The members that know strangers, and lose nothing by leaving them, nor does anybody else.
+def _members_to_reset(k: ClusterState) -> Set[Member]:
+    """Return the members that know foreign nodes and can be reset without any data loss.
 
-    Not those that would meet the same strangers again among ours. And where an instance that was Ready has no slots
-    any more, and strangers have some, they may be what it had: then nobody leaves without a person's consent.
+    Excludes members that would learn of the same foreign nodes again from a member that stays. If a previously Ready
+    instance owns no slots and the foreign nodes do, they may hold its data, so no member leaves without
+    `allowDataLoss`.
     """
-    if any(ghost.claims for ghost in k.strangers) and not (k.owned or k.loss_accepted):
+    if any(stale.claims for stale in k.strangers) and not (k.owned or k.loss_accepted):
         return frozenset()
-    ids = frozenset(ghost.node_id for ghost in k.strangers)
-    met = {member: ids & node.peers.keys() for member, node in k.view.nodes.items()}
-    free = {member for member, node in k.view.nodes.items() if met[member] and _has_nothing(node, ids)}
-    stay = frozenset[str]().union(*(known for member, known in met.items() if member not in free))
-    return frozenset(member for member in free if not met[member] & stay)
+    ids = frozenset(stale.node_id for stale in k.strangers)
+    known_foreign = {member: ids & node.peers.keys() for member, node in k.view.nodes.items()}
+    removable = {
+        member for member, node in k.view.nodes.items() if known_foreign[member] and _is_safe_to_reset(node, ids)
+    }
+    still_known = frozenset[str]().union(*(known for member, known in known_foreign.items() if member not in removable))
+    return frozenset(member for member in removable if not known_foreign[member] & still_known)
 
 
-def _has_nothing(node: NodeView, strangers: Set[str]) -> bool:
-    """Whether a member is empty, nobody follows it, and it remembers nobody's slots but the strangers'."""
+def _is_safe_to_reset(node: NodeView, strangers: Set[str]) -> bool:
+    """Return whether the node is empty, has no replicas, and knows no slot owners other than the foreign nodes."""
     return node.is_empty and not any(
         peer.primary_id == node.node_id or (peer.slots and node_id not in strangers)
         for node_id, peer in node.peers.items()

@@ -20,100 +20,102 @@ from valkeyctl.dataplane.slots import SlotSet, union
 from valkeyctl.dataplane.steps import MigrateSlots, MoveKeys
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Before slots go key by key: is there a key that takes longer than a server may be silent?
+# The check for large keys before a key-by-key migration.
 #
-# Both servers answer nobody while a key is sent and read. For a hash of 3 million fields that is longer than the five
-# seconds after which the others call them failed, and elect successors: the key would be lost, or be sent again and
-# again. Servers of 9.x, which move slots by themselves, do it bit by bit.
+# MIGRATE blocks both servers while a key is transferred. For a hash of 3 million fields, that exceeds the node timeout
+# of 5 s and triggers failovers, so the key would be lost or sent repeatedly. Atomic migration in Valkey 9 transfers
+# keys incrementally.
 
 BYTES_PER_S = 25_000_000
-"""What surely gets across. Hashes and sorted sets, the slowest, went at 64 MB/s on two busy cores."""
+"""A conservative `MIGRATE` throughput. Hashes and sorted sets, the slowest types, reached 64 MB/s on two busy cores."""
 ALL = 1 << 30
-"""More keys than a slot has."""
+"""A count for `CLUSTER GETKEYSINSLOT` that exceeds the size of any slot."""
 AT_ONCE = 10_000
-"""So many keys are asked about in one round trip."""
+"""The number of `MEMORY USAGE` commands per pipeline."""
 SAMPLES = 10_000
-"""Elements by which a key is judged that seems too large."""
+"""The number of elements to sample when measuring a suspiciously large key again."""
 LIMITS: Command = ("CONFIG", "GET", "cluster-node-timeout", "proto-max-bulk-len")
 
 
 def refuse_large(session: Session, slots: Iterable[int]) -> None:
-    """Refuses slots of which a key can't be sent in time, or would be refused by its receiver. Only reads.
+    """Check that every key in `slots` can migrate within the node timeout and `proto-max-bulk-len`. Read-only.
 
-    A server that holds too little for that is asked no more. Errors: `errors.ErrorReply`; those of the session.
+    Skips the per-key check if the whole dataset is below the limit. Raises `errors.ErrorReply` for a key that is too
+    large. Errors of the session propagate.
     """
-    told, limits = session.ask([parse.DATASET, LIMITS])
-    if not isinstance(told, bytes) or not isinstance(limits, list):
-        return  # Who may not be asked can't say that anything is in the way.
-    had = {name: int(value) for name, value in pairs_of(limits).items()}
-    most = min(had["cluster-node-timeout"] * BYTES_PER_S // 1000, had["proto-max-bulk-len"])
-    if parse.dataset_bytes(told) <= most:
+    info, limits = session.ask([parse.DATASET, LIMITS])
+    if not isinstance(info, bytes) or not isinstance(limits, list):
+        return  # The queries were rejected, so the check is skipped.
+    config = {name: int(value) for name, value in pairs_of(limits).items()}
+    max_bytes = min(config["cluster-node-timeout"] * BYTES_PER_S // 1000, config["proto-max-bulk-len"])
+    if parse.dataset_bytes(info) <= max_bytes:
         return
-    found = next(_larger(session, list(slots), most), None)
-    if found is None:
+    oversized = next(_keys_larger_than(session, list(slots), max_bytes), None)
+    if oversized is None:
         return
-    slot, size = found
+    slot, size = oversized
     needed = {"cluster-node-timeout": size * 1000 // BYTES_PER_S, "proto-max-bulk-len": size}
-    raised = " and ".join(f"`{name}: {value}`" for name, value in needed.items() if value > had[name])
+    settings = " and ".join(f"`{name}: {value}`" for name, value in needed.items() if value > config[name])
     raise errors.ErrorReply(
         f"slot {slot} has a key of about {size // 1_000_000} MB. Before Valkey 9 it can only be sent as a whole, and "
         "its servers answer nobody meanwhile: the others would take them for dead",
         where=where(session.endpoint),
-        remedy=f"Upgrade to 9.x first, split that key, or declare {raised} under `config` for this `pulumi up`.",
+        remedy=f"Upgrade to 9.x first, split that key, or declare {settings} under `config` for this `pulumi up`.",
     )
 
 
-def _larger(session: Session, slots: Sequence[int], most: int) -> Iterator[tuple[int, int]]:
-    """The keys of these slots that take more memory than that with their values: the slot, and the size in bytes.
+def _keys_larger_than(session: Session, slots: Sequence[int], most: int) -> Iterator[tuple[int, int]]:
+    """Yield the slot and the size in bytes of each key in `slots` that uses more than `most` bytes.
 
-    In few round trips, since the way to a server may be long.
+    Uses large pipelines, because the latency to the server may be high.
     """
-    told = session.ask([("CLUSTER", "GETKEYSINSLOT", slot, ALL) for slot in slots])
-    held = [(s, key) for s, keys in zip(slots, told, strict=True) if isinstance(keys, list) for key in keys]
-    for at in range(0, len(held), AT_ONCE):
-        some = cast("list[tuple[int, bytes]]", held[at : at + AT_ONCE])
-        sizes = session.ask([("MEMORY", "USAGE", key) for _, key in some])
-        for (slot, key), size in zip(some, sizes, strict=True):
+    replies = session.ask([("CLUSTER", "GETKEYSINSLOT", slot, ALL) for slot in slots])
+    slot_keys = [(s, key) for s, keys in zip(slots, replies, strict=True) if isinstance(keys, list) for key in keys]
+    for start in range(0, len(slot_keys), AT_ONCE):
+        batch = cast("list[tuple[int, bytes]]", slot_keys[start : start + AT_ONCE])
+        sizes = session.ask([("MEMORY", "USAGE", key) for _, key in batch])
+        for (slot, key), size in zip(batch, sizes, strict=True):
             if isinstance(size, int) and size > most:
-                # It went by five elements, of which one may be much larger than all others.
-                surely = session.ask([("MEMORY", "USAGE", key, "SAMPLES", SAMPLES)])[0]
-                if isinstance(surely, int) and surely > most:
-                    yield slot, surely
+                # By default MEMORY USAGE samples five elements, so one outlier can inflate the estimate.
+                sampled_size = session.ask([("MEMORY", "USAGE", key, "SAMPLES", SAMPLES)])[0]
+                if isinstance(sampled_size, int) and sampled_size > most:
+                    yield slot, sampled_size
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Carry out moves of slots: have servers do it by themselves, or open slots, send their keys, and give them over.
+# Execution of slot migrations, either atomic or key by key.
 #
-# The second way, in phases, each at all members at once, so that it can end after any of them, or in the middle:
+# A key-by-key migration has three phases. Each runs on all members in parallel and may be interrupted at any point:
 #
-# 1. the taker opens the slots as importing, then the giver as migrating: from here on the giver sends clients that ask
-#    for a key it hasn't got to the taker, which serves them,
-# 2. the giver sends its keys. A key is never without an owner that serves it: the giver deletes it when the taker has
-#    it. `REPLACE`, since after a send that broke off the taker may have it already; the giver's is never the older one,
-#    for it serves a key as long as it has it. A slot that wasn't open and of which the taker holds keys is left alone,
-# 3. slots of which the giver holds nothing any more are the taker's: it says so first, with a new epoch that outweighs
-#    the giver's claim, then the giver. The taker tells all others by itself.
+# 1. The target sets the slots to IMPORTING, then the source sets them to MIGRATING. From then on, the source redirects
+#    requests for keys that it does not have to the target. A new slot of which the target already holds keys is not
+#    opened.
+# 2. The source sends its keys with MIGRATE, which deletes a key only after the target has it. REPLACE is needed because
+#    an interrupted attempt may have left a copy on the target. It is safe because the source serves a key for as long
+#    as it has it, so its copy is never the older one.
+# 3. Slots that are empty on the source are assigned with SETSLOT NODE: first on the target, whose new epoch overrides
+#    the source's claim, then on the source. The target announces the change to the other nodes.
 
 Move = MigrateSlots | MoveKeys
 AnyMove = TypeVar("AnyMove", bound="MigrateSlots | MoveKeys")
 Failed = dict[Move, errors.ValkeyctlError]
 
 TURN_S = 1.0
-"""How long keys are sent before everybody is looked at again."""
+"""How long keys are sent before the cluster is observed again."""
 SEND_TIMEOUT_S = 60.0
-"""How long one batch may take; a single key can be large."""
+"""The timeout of one `MIGRATE`, which must allow for a single large key."""
 PATIENCE_S = 2 * SEND_TIMEOUT_S
 SHORT_S, LONG_S = 0.05, 0.2
-"""How long an exchange may take in which a server sends keys and serves nobody else: then the next one is smaller."""
+"""Batches double if a `MIGRATE` pipeline blocks the server for less than `SHORT_S`, and halve above `LONG_S`."""
 FIRST_KEYS = 1
-"""Keys in the first exchange, while nobody knows how large they are: a server does all of an exchange in one go."""
+"""The initial batch size. It is small because key sizes are unknown and a batch blocks the server until it is done."""
 SLOTS_ASKED = 64
 LANES = 8
-"""Over so many connections a member is told to set slots."""
+"""The number of parallel connections per member for `CLUSTER SETSLOT`."""
 
 
 def carry_out_moves(links: ConnectionPool, moves: Sequence[Move], endpoints: Mapping[Member, Endpoint]) -> Failed:
-    """Carry out moves at all their members at once. Returns those that failed, each with its error."""
+    """Run the slot migrations on all members in parallel and return the failed ones with their errors."""
     work = _Work(links.patient(PATIENCE_S), endpoints, links)
     work.copy_functions([move for move in moves if move.first])
     work.start([move for move in moves if isinstance(move, MigrateSlots)])
@@ -127,7 +129,7 @@ def carry_out_moves(links: ConnectionPool, moves: Sequence[Move], endpoints: Map
 
 @dataclass
 class _Work:
-    """Moves under way. What fails in one phase takes no part in the next ones."""
+    """The slot migrations of one pass. A migration that fails in one phase is skipped in the later phases."""
 
     patient: ConnectionPool
     endpoints: Mapping[Member, Endpoint]
@@ -136,130 +138,142 @@ class _Work:
     emptied: dict[MoveKeys, SlotSet] = field(default_factory=dict[MoveKeys, SlotSet])
 
     def copy_functions(self, moves: Sequence[Move]) -> None:
-        """Give the functions of a giver to a taker that has none: clients call them where their keys are.
+        """Copy function libraries from a source to each target that has none, since FCALL runs where its keys are.
 
-        One that is `untouched` gives up those that it has. It may have them from its disk, of the time before its shard
-        went, and would run old code, or refuse the library that is loaded next.
+        An `untouched` target's libraries are replaced. They may have been loaded from a PVC that predates a scale-in,
+        and would run old code or conflict with the next `FUNCTION LOAD`.
 
-        A taker that can't be given them gets no slots from anybody: once it has some, nobody looks for functions again.
+        If the copy fails, all migrations to that target fail, because functions are not checked again once it owns
+        slots.
         """
-        held = self._ask(self.links, {move.to: move for move in moves}, lambda _: [("FUNCTION", "LIST")])
-        lacking = [move for move in moves if move.to in held and (move.untouched or held[move.to] == [[]])]
+        libraries = self._ask(self.links, {move.to: move for move in moves}, lambda _: [("FUNCTION", "LIST")])
+        lacking = [move for move in moves if move.to in libraries and (move.untouched or libraries[move.to] == [[]])]
         dumps = self._ask(
             self.links,
             {move.member: move for move in lacking},
             lambda _: [("FUNCTION", "LIST"), ("FUNCTION", "DUMP")],
         )
-        unread = {move.member: self.failed[move] for move in lacking if move in self.failed}
-        unsure = {move.to for move in lacking if move.member in unread}
+        source_errors = {move.member: self.failed[move] for move in lacking if move in self.failed}
+        uncertain_targets = {move.to for move in lacking if move.member in source_errors}
         wanted: dict[Member, tuple[Move, bytes]] = {}
-        # Those that have functions first. The dump of one that has none empties the taker.
+        # Prefer sources that have functions: restoring an empty dump clears the target.
         for move in sorted(lacking, key=lambda move: dumps.get(move.member, [[]])[0] == []):
-            told = dumps.get(move.member)
-            if told and isinstance(told[1], bytes) and (told[0] or (held[move.to] != [[]] and move.to not in unsure)):
-                wanted.setdefault(move.to, (move, told[1]))
-        given = self._ask(
+            dump = dumps.get(move.member)
+            if (
+                dump
+                and isinstance(dump[1], bytes)
+                and (dump[0] or (libraries[move.to] != [[]] and move.to not in uncertain_targets))
+            ):
+                wanted.setdefault(move.to, (move, dump[1]))
+        restored = self._ask(
             self.links,
             {to: move for to, (move, _) in wanted.items()},
             lambda to: [("FUNCTION", "RESTORE", wanted[to][1], "FLUSH")],
         )
-        without = {move.to: error for move, error in self.failed.items() if move.to not in given}
+        target_errors = {move.to: error for move, error in self.failed.items() if move.to not in restored}
         for move in lacking:
-            if move.to not in wanted and move.member in unread:
-                without.setdefault(move.to, unread[move.member])
-        self.failed.update({move: without[move.to] for move in moves if move.to in without})
+            if move.to not in wanted and move.member in source_errors:
+                target_errors.setdefault(move.to, source_errors[move.member])
+        self.failed.update({move: target_errors[move.to] for move in moves if move.to in target_errors})
 
     def start(self, moves: Sequence[MigrateSlots]) -> None:
-        """Have givers begin to move slots by themselves."""
+        """Start atomic migrations with `CLUSTER MIGRATESLOTS` on the sources."""
         self._each(
             self.links,
-            self._by(moves, lambda move: move.member),
+            self._group_by(moves, lambda move: move.member),
             lambda move: [("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *move.slots.bounds, "NODE", move.to_id)],
         )
 
     def open(self, moves: Sequence[MoveKeys]) -> None:
-        """Open the slots at both ends, the taker's first. Refuses where a slot that is new has a key too large to be
-        sent, or the taker holds keys of it.
+        """Set the slots to IMPORTING on the target, then to MIGRATING on the source.
+
+        A migration fails if a slot that is not open yet has an oversized key or already has keys on the target.
         """
         self._refuse_large(moves)
         counts = self._each(
             self.links,
-            self._by(moves, lambda move: move.to),
+            self._group_by(moves, lambda move: move.to),
             lambda move: [parse.count_keys(slot) for slot in move.slots - move.begun],
         )
-        for move, told in counts.items():
-            held = [slot for slot, count in zip(move.slots - move.begun, told, strict=True) if count]
-            if held:
+        for move, slot_counts in counts.items():
+            occupied = [slot for slot, count in zip(move.slots - move.begun, slot_counts, strict=True) if count]
+            if occupied:
                 self.failed[move] = errors.ErrorReply(
-                    f"it holds keys of {len(held)} slots that it doesn't own, the first of them {held[0]}",
+                    f"it holds keys of {len(occupied)} slots that it doesn't own, the first of them {occupied[0]}",
                     where=where(self.endpoints[move.to]),
                     remedy="See whether they are wanted; if not, delete them (CLUSTER GETKEYSINSLOT, DEL).",
                 )
         self._set_slots(
-            self._by(moves, lambda move: move.to),
+            self._group_by(moves, lambda move: move.to),
             lambda move: move.slots,
             lambda move: ("IMPORTING", move.member_id),
         )
         self._set_slots(
-            self._by(moves, lambda move: move.member),
+            self._group_by(moves, lambda move: move.member),
             lambda move: move.slots,
             lambda move: ("MIGRATING", move.to_id),
         )
 
     def _refuse_large(self, moves: Sequence[MoveKeys]) -> None:
-        by_giver = self._by([move for move in moves if move.slots != move.begun], lambda move: move.member)
+        by_source = self._group_by([move for move in moves if move.slots != move.begun], lambda move: move.member)
 
         def talk(session: Session) -> Failed:
-            found: Failed = {}
-            for move in by_giver[session.endpoint.member]:
+            failed: Failed = {}
+            for move in by_source[session.endpoint.member]:
                 try:
                     refuse_large(session, move.slots - move.begun)
                 except errors.ErrorReply as error:
-                    found[move] = error
-            return found
+                    failed[move] = error
+            return failed
 
-        for member, told in self.patient.each({member: self.endpoints[member] for member in by_giver}, talk).items():
-            lost = isinstance(told, errors.ValkeyctlError)
-            self.failed.update(dict.fromkeys(by_giver[member], told) if lost else told)
+        for member, result in self.patient.each({member: self.endpoints[member] for member in by_source}, talk).items():
+            is_error = isinstance(result, errors.ValkeyctlError)
+            self.failed.update(dict.fromkeys(by_source[member], result) if is_error else result)
 
     def send(self, moves: Sequence[MoveKeys]) -> None:
-        """Send keys for a moment, at every giver."""
+        """Run `MIGRATE` on every source for about `TURN_S` seconds, and record the slots that become empty."""
         credentials = self.patient.credentials
-        by_giver = self._by(moves, lambda move: move.member)
+        by_source = self._group_by(moves, lambda move: move.member)
 
         def talk(session: Session) -> Mapping[MoveKeys, SlotSet | errors.ValkeyctlError]:
-            until = time.monotonic() + TURN_S / len(by_giver[session.endpoint.member])
+            until = time.monotonic() + TURN_S / len(by_source[session.endpoint.member])
             emptied: dict[MoveKeys, SlotSet | errors.ValkeyctlError] = {}
-            for move in by_giver[session.endpoint.member]:
+            for move in by_source[session.endpoint.member]:
                 to = self.endpoints[move.to]
-                who: tuple[str, ...] = ()
+                auth: tuple[str, ...] = ()
                 if credentials.password is not None:
-                    who = ("AUTH", credentials.password)
+                    auth = ("AUTH", credentials.password)
                     if credentials.user is not None:
-                        who = ("AUTH2", credentials.user, credentials.password)
-                head: Command = ("MIGRATE", to.address, to.port, "", 0, int(SEND_TIMEOUT_S * 1000), "REPLACE", *who)
+                        auth = ("AUTH2", credentials.user, credentials.password)
+                head: Command = ("MIGRATE", to.address, to.port, "", 0, int(SEND_TIMEOUT_S * 1000), "REPLACE", *auth)
                 try:
                     emptied[move] = _Sender(session, head, move.pipeline).send(move.slots, until)
                 except errors.ErrorReply as error:
                     emptied[move] = error
-                until += TURN_S / len(by_giver[session.endpoint.member])
+                until += TURN_S / len(by_source[session.endpoint.member])
             return emptied
 
-        endpoints = {member: self.endpoints[member] for member in by_giver}
-        for member, told in self.patient.each(endpoints, talk).items():
-            for move in by_giver[member]:
-                got = told if isinstance(told, errors.ValkeyctlError) else told[move]
-                if isinstance(got, errors.ValkeyctlError):
-                    self.failed[move] = got
+        endpoints = {member: self.endpoints[member] for member in by_source}
+        for member, result in self.patient.each(endpoints, talk).items():
+            for move in by_source[member]:
+                outcome = result if isinstance(result, errors.ValkeyctlError) else result[move]
+                if isinstance(outcome, errors.ValkeyctlError):
+                    self.failed[move] = outcome
                 else:
-                    self.emptied[move] = got
+                    self.emptied[move] = outcome
 
     def give_over(self, moves: Sequence[MoveKeys]) -> None:
-        """Give slots over of which the giver holds nothing any more: the taker says so first."""
+        """Assign the emptied slots to the target with `CLUSTER SETSLOT NODE`, on the target first."""
         emptied = [move for move in moves if self.emptied.get(move)]
-        for by_member in (self._by(emptied, lambda move: move.to), self._by(emptied, lambda move: move.member)):
-            still = {member: [move for move in some if move not in self.failed] for member, some in by_member.items()}
-            self._set_slots(still, lambda move: self.emptied[move], lambda move: ("NODE", move.to_id))
+        for by_member in (
+            self._group_by(emptied, lambda move: move.to),
+            self._group_by(emptied, lambda move: move.member),
+        ):
+            remaining = {
+                member: [move for move in member_moves if move not in self.failed]
+                for member, member_moves in by_member.items()
+            }
+            self._set_slots(remaining, lambda move: self.emptied[move], lambda move: ("NODE", move.to_id))
 
     def _set_slots(
         self,
@@ -267,8 +281,9 @@ class _Work:
         slots: Callable[[MoveKeys], SlotSet],
         words: Callable[[MoveKeys], Command],
     ) -> None:
-        """Set slots over several connections to each member: a server waits for its replicas to confirm each slot, and
-        takes the next command of that connection only then.
+        """Run `CLUSTER SETSLOT` over `LANES` connections per member.
+
+        The server blocks a connection until its replicas have acknowledged each SETSLOT.
         """
 
         def one(lane: int) -> None:
@@ -280,13 +295,13 @@ class _Work:
 
         fan_out(range(LANES), one, max_parallel=LANES, timeout_s=PATIENCE_S, late=lambda _: None)
 
-    def _by(self, moves: Iterable[AnyMove], member: Callable[[AnyMove], Member]) -> dict[Member, list[AnyMove]]:
-        """The moves that haven't failed, by one of their members."""
-        found: dict[Member, list[AnyMove]] = defaultdict(list)
+    def _group_by(self, moves: Iterable[AnyMove], member: Callable[[AnyMove], Member]) -> dict[Member, list[AnyMove]]:
+        """Group the migrations that have not failed by the member that `member` selects."""
+        grouped: dict[Member, list[AnyMove]] = defaultdict(list)
         for move in moves:
             if move not in self.failed:
-                found[member(move)].append(move)
-        return found
+                grouped[member(move)].append(move)
+        return grouped
 
     def _each(
         self,
@@ -294,17 +309,17 @@ class _Work:
         by_member: Mapping[Member, Sequence[AnyMove]],
         commands: Callable[[AnyMove], Sequence[Command]],
     ) -> dict[AnyMove, list[Reply]]:
-        """Send the commands of each move to its member, those of one member in one round trip; notes what failed."""
+        """Send each migration's commands, in one pipeline per member. Record failures and return the other replies."""
 
         def talk(session: Session) -> dict[AnyMove, list[Reply]]:
-            asked = [(move, list(commands(move))) for move in by_member[session.endpoint.member]]
-            replies = iter(session.ask([command for _, some in asked for command in some]))
-            return {move: [next(replies) for _ in some] for move, some in asked}
+            batches = [(move, list(commands(move))) for move in by_member[session.endpoint.member]]
+            replies = iter(session.ask([command for _, batch in batches for command in batch]))
+            return {move: [next(replies) for _ in batch] for move, batch in batches}
 
         done: dict[AnyMove, list[Reply]] = {}
-        for member, told in links.each({member: self.endpoints[member] for member in by_member}, talk).items():
+        for member, result in links.each({member: self.endpoints[member] for member in by_member}, talk).items():
             for move in by_member[member]:
-                replies: list[Reply] = [told] if isinstance(told, errors.ValkeyctlError) else told[move]
+                replies: list[Reply] = [result] if isinstance(result, errors.ValkeyctlError) else result[move]
                 error = next((reply for reply in replies if isinstance(reply, errors.ValkeyctlError)), None)
                 if error is not None:
                     self.failed[move] = error
@@ -318,33 +333,33 @@ class _Work:
         members: Mapping[Member, Move],
         commands: Callable[[Member], Sequence[Command]],
     ) -> dict[Member, list[Reply]]:
-        """Ask members on behalf of a move each; notes what failed."""
-        asked = {member: [move] for member, move in members.items() if move not in self.failed}
+        """Send commands to each member for one migration. Record failures and return the other replies by member."""
+        by_member = {member: [move] for member, move in members.items() if move not in self.failed}
         member_of = {move: member for member, move in members.items()}
-        told = self._each(links, asked, lambda move: commands(member_of[move]))
-        return {member_of[move]: replies for move, replies in told.items()}
+        results = self._each(links, by_member, lambda move: commands(member_of[move]))
+        return {member_of[move]: replies for move, replies in results.items()}
 
 
 class _Sender:
-    """Has one server send the keys of slots to another, as many at a time as it does in a moment."""
+    """A sender of `MIGRATE` commands for one source and target, which adapts the batch size to the time taken."""
 
     def __init__(self, session: Session, head: Command, most: int) -> None:
         self._session = session
-        self._head = head
-        self._most = most
-        self._size = min(FIRST_KEYS, most)
-        self._way_s = float("inf")
+        self._command_prefix = head
+        self._max_keys = most
+        self._batch_size = min(FIRST_KEYS, most)
+        self._round_trip_s = float("inf")
 
     def send(self, slots: SlotSet, until: float) -> SlotSet:
-        """Send until all is sent or the time (monotonic) is over. Returns the slots that are empty now.
+        """Migrate keys until none is left or the monotonic time `until` has passed. Return the emptied slots.
 
-        Raises `errors.ErrorReply` for what the server answers, `errors.Unreachable` where the talk breaks off.
+        Raises `errors.ErrorReply` for an error reply and `errors.Unreachable` if the connection fails.
         """
         empty: list[int] = []
         left = deque(slots)
         while left:
-            some = [left.popleft() for _ in range(min(SLOTS_ASKED, len(left)))]
-            empty += self._send_some(some, until)
+            chunk = [left.popleft() for _ in range(min(SLOTS_ASKED, len(left)))]
+            empty += self._send_some(chunk, until)
             if time.monotonic() >= until:
                 break
         return SlotSet.of(empty)
@@ -352,11 +367,11 @@ class _Sender:
     def _send_some(self, slots: Sequence[int], until: float) -> list[int]:
         pending = list(slots)
         while pending:
-            asked = self._ask([("CLUSTER", "GETKEYSINSLOT", slot, self._most) for slot in pending])
+            key_lists = self._ask([("CLUSTER", "GETKEYSINSLOT", slot, self._max_keys) for slot in pending])
             batches = deque(
                 batch
-                for keys in cast("list[list[bytes]]", asked)
-                for batch in (keys[at : at + self._size] for at in range(0, len(keys), self._size))
+                for keys in cast("list[list[bytes]]", key_lists)
+                for batch in (keys[start : start + self._batch_size] for start in range(0, len(keys), self._batch_size))
             )
             if not batches:
                 return list(slots)
@@ -364,34 +379,32 @@ class _Sender:
             if time.monotonic() >= until:
                 counts = self._ask([parse.count_keys(slot) for slot in slots])
                 return [slot for slot, count in zip(slots, counts, strict=True) if count == 0]
-            pending = [slot for slot, keys in zip(pending, asked, strict=True) if keys]
+            pending = [slot for slot, keys in zip(pending, key_lists, strict=True) if keys]
         return list(slots)
 
     def _send_batches(self, batches: deque[list[bytes]], until: float) -> None:
-        """Send batches, of one slot each, several in an exchange. The largest exchange is what a server may be busy
-        with while others wait.
-        """
+        """Send single-slot batches, several per pipeline, and adapt the size to limit how long the server blocks."""
         while batches:
-            some = [batches.popleft()]
-            while batches and sum(map(len, some)) + len(batches[0]) <= self._size:
-                some.append(batches.popleft())
-            began = time.monotonic()
-            self._ask([(*self._head, "KEYS", *batch) for batch in some])
-            took_s = time.monotonic() - began
-            # The way to the server keeps nobody waiting there.
-            busy_s = took_s - self._way_s
+            pipeline = [batches.popleft()]
+            while batches and sum(map(len, pipeline)) + len(batches[0]) <= self._batch_size:
+                pipeline.append(batches.popleft())
+            start = time.monotonic()
+            self._ask([(*self._command_prefix, "KEYS", *batch) for batch in pipeline])
+            took_s = time.monotonic() - start
+            # Network latency does not block the server.
+            busy_s = took_s - self._round_trip_s
             if busy_s > LONG_S:
-                self._size = max(1, self._size // 2)
+                self._batch_size = max(1, self._batch_size // 2)
             elif busy_s < SHORT_S:
-                self._size = min(self._most, self._size * 2)
+                self._batch_size = min(self._max_keys, self._batch_size * 2)
             if time.monotonic() >= until:
                 return
 
     def _ask(self, commands: Sequence[Command]) -> list[Reply]:
-        began = time.monotonic()
+        start = time.monotonic()
         replies = self._session.ask(commands)
-        # The fastest exchange tells how long the way to the server is; the first one sends no key.
-        self._way_s = min(self._way_s, time.monotonic() - began)
+        # The fastest pipeline approximates the network latency; the first one migrates no keys.
+        self._round_trip_s = min(self._round_trip_s, time.monotonic() - start)
         for reply in replies:
             if isinstance(reply, errors.ValkeyctlError):
                 raise reply
@@ -399,42 +412,41 @@ class _Sender:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What slots hold that are to be moved: how many keys, and about how many bytes. Only reads.
+# Size estimates for the slots to migrate.
 #
-# A server counts the keys of each slot, but tells its bytes for all slots together: a key counts as large as those of
-# its server are on average.
+# A server counts keys per slot but reports memory only in total, so the estimate uses its average key size.
 
 
 def giving(k: ClusterState) -> Mapping[Member, SlotSet]:
-    """What each primary that answers has yet to give to other shards."""
-    found = {member: owned - k.target[member.shard] for member, owned in k.owned.items()}
-    return {member: slots for member, slots in found.items() if slots}
+    """Return the slots that each reachable primary must still migrate to other shards."""
+    outgoing = {member: owned - k.target[member.shard] for member, owned in k.owned.items()}
+    return {member: slots for member, slots in outgoing.items() if slots}
 
 
 def weigh(links: ConnectionPool, given: Mapping[Member, SlotSet], endpoints: Mapping[Member, Endpoint]) -> Weight:
-    """Ask each member what its slots hold, all of them at once and in one round trip each.
+    """Measure the slots in `given`, with one pipeline per member, in parallel. Read-only.
 
-    Raises nothing: what a member doesn't tell within the time of the links, or may not be asked, is unknown.
+    Does not raise: the slots of a member that times out or rejects the commands are reported as unknown.
     """
     keys: dict[int, int] = {}
     sizes: dict[int, float] = {}
 
     def talk(session: Session) -> tuple[list[int], float]:
         slots = list(given[session.endpoint.member])
-        told, *counts = session.ask([parse.DATASET, *(parse.count_keys(slot) for slot in slots)])
-        for reply in (told, *counts):
+        result, *counts = session.ask([parse.DATASET, *(parse.count_keys(slot) for slot in slots)])
+        for reply in (result, *counts):
             if isinstance(reply, errors.ValkeyctlError):
                 raise reply
         try:
-            return parse.numbers(counts), parse.bytes_per_key(told)
+            return parse.numbers(counts), parse.bytes_per_key(result)
         except (ValueError, LookupError) as e:
             raise errors.NotUnderstood("what its slots hold can't be read", where=where(session.endpoint)) from e
 
-    asked = {member: endpoints[member] for member in given if member in endpoints}
-    for member, told in links.each(asked, talk).items():
-        if isinstance(told, errors.ValkeyctlError):
+    sources = {member: endpoints[member] for member in given if member in endpoints}
+    for member, result in links.each(sources, talk).items():
+        if isinstance(result, errors.ValkeyctlError):
             continue
-        counts, per_key = told
+        counts, per_key = result
         keys.update(zip(given[member], counts, strict=True))
         sizes.update((slot, count * per_key) for slot, count in zip(given[member], counts, strict=True))
     return Weight(keys, sizes, union(given.values()) - SlotSet.of(sizes))

@@ -15,7 +15,7 @@ from valkeyctl.dataplane.pool import ConnectionPool
 from valkeyctl.dataplane.view import Absent, NodeView, Outcome, Unreachable, View, Why
 
 TIMEOUT_S = 2.0
-#: Where a person is told what is found, who would take a server that was busy for a moment for one that is gone.
+#: A longer timeout for results that are shown to the user, so that a briefly busy server is not reported as down.
 PATIENT_TIMEOUT_S = 4.0
 MAX_PARALLEL = 32
 _STOPS_WRITES = "stop-writes-on-bgsave-error"
@@ -34,8 +34,8 @@ _WHY: tuple[tuple[type[errors.ValkeyctlError], Why], ...] = (
 )
 
 
-_PASSING = (Why.NO_ANSWER, Why.CONNECT_FAILED, Why.NOT_LISTENING)
-"""What may be over a moment later."""
+_TRANSIENT_REASONS = (Why.NO_ANSWER, Why.CONNECT_FAILED, Why.NOT_LISTENING)
+"""Failures that an immediate retry may resolve."""
 
 
 def observe(
@@ -46,12 +46,11 @@ def observe(
     timeout_s: float = TIMEOUT_S,
     max_parallel: int = MAX_PARALLEL,
 ) -> View:
-    """What every declared member, and every one that is leaving, says of itself now. Only reads.
+    """Query every desired and leaving member, at most `max_parallel` at a time. Read-only.
 
-    A member without an endpoint is Absent, one that doesn't answer within `timeout_s`, or answers with an error, is
-    Unreachable with the reason; neither raises. At most `max_parallel` members are asked at a time, one round trip
-    each. Where one can't be reached or gives no answer in time all are asked once more: it, or the way to it, may have
-    been busy for a moment.
+    Does not raise for a member's failure: a member without an endpoint is `Absent`, and one that returns an error or
+    does not reply within `timeout_s` is `Unreachable`. After a timeout or connection failure, all members are observed
+    once more, because the server or the network may have been briefly busy.
     """
 
     def once() -> View:
@@ -70,31 +69,35 @@ Looked = TypeVar("Looked", bound=_Observer)
 
 
 def patiently(once: Callable[[], Looked]) -> Looked:
-    """One look, or a second one where a member gave no answer in time, or the way to it couldn't be opened."""
-    found = once()
-    silent = (one for one in found.outcomes.values() if isinstance(one, Unreachable) and one.why in _PASSING)
-    return once() if any(silent) else found
+    """Call `once` to observe, and retry it once if any member timed out or could not be connected to."""
+    view = once()
+    transient = (
+        outcome
+        for outcome in view.outcomes.values()
+        if isinstance(outcome, Unreachable) and outcome.why in _TRANSIENT_REASONS
+    )
+    return once() if any(transient) else view
 
 
 def observe_over(links: ConnectionPool, spec: Spec, endpoints: Mapping[Member, Endpoint]) -> View:
-    """As `observe`, over connections that stay open."""
+    """Observe like `observe`, but over an existing connection pool and without the retry."""
     declared = {member: endpoints[member] for member in spec.everybody if member in endpoints}
 
     def talk(session: Session) -> Outcome:
         return _ask(session, with_timeout=spec.node_timeout_ms is not None)
 
-    told = links.each(declared, talk)
-    view = View({member: outcome_of(member, declared, told) for member in spec.everybody})
+    results = links.each(declared, talk)
+    view = View({member: outcome_of(member, declared, results) for member in spec.everybody})
     return _with_open_slot_keys(links, view)
 
 
 def _ask(session: Session, *, with_timeout: bool) -> Outcome:
-    questions = [*parse.WHOLE_OBSERVATION, *((parse.NODE_TIMEOUT,) if with_timeout else ())]
-    # Moves are asked for first: the slots of one that is told as ended are told as they are after it. The other way
-    # round, a move that ends in between would leave its slots where they were, with nobody moving them.
-    tells_moves = session.moves_atomically
-    told, *replies = session.ask([parse.JOBS, *questions]) if tells_moves else [None, *session.ask(questions)]
-    for reply in (told, *replies):
+    commands = [*parse.WHOLE_OBSERVATION, *((parse.NODE_TIMEOUT,) if with_timeout else ())]
+    # Query the migrations before the slots, so that the slots reflect every migration reported as finished. In the
+    # other order, a migration that finished in between would show its slots on the source with no job running.
+    supports_jobs = session.moves_atomically
+    jobs_reply, *replies = session.ask([parse.JOBS, *commands]) if supports_jobs else [None, *session.ask(commands)]
+    for reply in (jobs_reply, *replies):
         if isinstance(reply, errors.ValkeyctlError):
             raise reply
     texts = [reply for reply in replies[: len(parse.OBSERVATION)] if isinstance(reply, bytes)]
@@ -102,11 +105,11 @@ def _ask(session: Session, *, with_timeout: bool) -> Outcome:
     try:
         node = parse.node_view(session.endpoint, texts, replies[len(parse.OBSERVATION)] if with_timeout else None)
         session.moves_atomically = node.moves_atomically
-        if node.moves_atomically and not tells_moves:
-            # Now that it is known to understand the question, all is asked in that order.
+        if node.moves_atomically and not supports_jobs:
+            # The server supports GETSLOTMIGRATIONS, so repeat the queries in the order above.
             return _ask(session, with_timeout=with_timeout)
         node = replace(node, disk_trouble=disk_trouble_of(session, node.disk_trouble))
-        return replace(node, jobs=parse.jobs(told)) if tells_moves else node
+        return replace(node, jobs=parse.jobs(jobs_reply)) if supports_jobs else node
     except parse.StillLoading as e:
         return replace(still_loading(session.endpoint), node_id=e.node_id)
     except (ValueError, LookupError) as e:
@@ -116,8 +119,9 @@ def _ask(session: Session, *, with_timeout: bool) -> Outcome:
 
 
 def _refuse_another(endpoint: Endpoint, host: str) -> None:
-    """Raises ConnectFailed where another member of the instance answers: Pods get each other's addresses when their
-    node restarts. What this one is told would be done to that one.
+    """Raise `errors.ConnectFailed` if another member of the instance responds at this endpoint.
+
+    Pods can swap IPs when their Kubernetes node restarts. Commands would then reach the wrong server.
     """
     other = member_of_host(endpoint.instance, host)
     if other not in (None, endpoint.member):
@@ -125,9 +129,9 @@ def _refuse_another(endpoint: Endpoint, host: str) -> None:
 
 
 def disk_trouble_of(session: Session, told: str) -> str:
-    """What is wrong with a server's disk, by what its INFO `told`: that doesn't say whether it is to take snapshots.
+    """Return the disk problem `told` from INFO, or "" if it is a failed RDB save that does not block writes.
 
-    One that isn't, or is to go on without, refuses nothing because of one that failed. It is asked only then.
+    INFO does not include `save` or `stop-writes-on-bgsave-error`, so they are queried after a failed RDB save.
     """
     if told != DiskProblem.RDB_SAVE_FAILED:
         return told
@@ -139,7 +143,7 @@ def disk_trouble_of(session: Session, told: str) -> str:
 def outcome_of(
     member: Member, asked: Mapping[Member, Endpoint], told: Mapping[Member, Seen | errors.ValkeyctlError]
 ) -> Seen | Unreachable | Absent:
-    """What one round of questions, put to `asked`, says of a member of any kind."""
+    """Return a member's outcome in any topology, given the queried endpoints (`asked`) and their results (`told`)."""
     outcome = told.get(member)
     if outcome is None:
         return Absent(member)
@@ -149,7 +153,7 @@ def outcome_of(
 
 
 def unreachable(endpoint: Endpoint, error: errors.ValkeyctlError) -> Unreachable:
-    """The outcome for a member with which a talk failed."""
+    """Return the outcome for a member whose query failed with `error`."""
     why = next((why for kind, why in _WHY if isinstance(error, kind)), Why.ERROR_REPLY)
     return Unreachable(endpoint, why, str(error), cause=error.message if error.where == where(endpoint) else "")
 
@@ -160,7 +164,7 @@ def still_loading(endpoint: Endpoint) -> Unreachable:
 
 
 def _with_open_slot_keys(links: ConnectionPool, view: View) -> View:
-    """Add how many keys each node holds in slots that are open anywhere: a second round trip, where there are any."""
+    """Add each node's key counts for the slots that are open on any node. Costs a round trip if there are any."""
     slots = sorted({slot for node in view.nodes.values() for slot in (*node.migrating, *node.importing)})
     if not slots:
         return view
@@ -169,10 +173,10 @@ def _with_open_slot_keys(links: ConnectionPool, view: View) -> View:
     def talk(session: Session) -> list[Reply]:
         return session.ask(commands)
 
-    told = links.each({member: node.endpoint for member, node in view.nodes.items()}, talk)
+    results = links.each({member: node.endpoint for member, node in view.nodes.items()}, talk)
     outcomes: dict[Member, Outcome] = dict(view.outcomes)
     for member, node in view.nodes.items():
-        counts = told[member]
+        counts = results[member]
         if isinstance(counts, errors.ValkeyctlError):
             outcomes[member] = unreachable(node.endpoint, counts)
             continue
@@ -181,9 +185,9 @@ def _with_open_slot_keys(links: ConnectionPool, view: View) -> View:
             outcomes[member] = unreachable(node.endpoint, failed)
         else:
             keys = {slot: count for slot, count in zip(slots, counts, strict=True) if isinstance(count, int) and count}
-            outcomes[member] = _counted(node, keys)
+            outcomes[member] = _with_key_counts(node, keys)
     return View(outcomes)
 
 
-def _counted(node: NodeView, keys: Mapping[int, int]) -> NodeView:
+def _with_key_counts(node: NodeView, keys: Mapping[int, int]) -> NodeView:
     return replace(node, open_slot_keys=keys)

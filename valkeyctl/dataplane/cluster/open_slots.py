@@ -1,4 +1,10 @@
-"""Rules for half-migrated slots: finish the migration or roll it back."""
+"""Rules for half-migrated slots: finish the migration or roll it back.
+
+A slot is open (MIGRATING or IMPORTING) during a key-by-key migration. Each key is then on one of the two nodes, and
+clients find it by following redirections. Finishing never loses a key, because ownership changes only when the source
+has none left. Rolling back is safe only while the target holds no key of the slot. The source is closed first: it then
+stops redirecting clients, so the target's key count is final.
+"""
 
 from __future__ import annotations
 
@@ -14,77 +20,77 @@ from valkeyctl.dataplane.slots import SlotSet
 from valkeyctl.dataplane.steps import CloseSlot, MoveKeys, counted
 from valkeyctl.dataplane.view import NodeView, Role
 
-# Slots that were left open between two nodes: finish what has begun, return to stable what has not.
-#
-# A slot is open when its owner lets keys go to another node one by one. A key is then on either side, and clients find
-# it by following redirections. Going on to the end is what never loses one: the owner gives the slot over only when it
-# holds no key of it. Closing is right only as long as the other side holds none, and the owner's end comes first: from
-# then on nobody is sent to the other side, so that what is counted there is final.
-
 
 def close_open_slots(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder) -> None:
-    """Bring every open slot to an end, on every node, replicas too.
+    """Plan to finish or close every open slot on every node, including replicas.
 
-    One that is on its way to where it is to be is left to the rule that moves slots, if that may.
+    A slot that is migrating to its desired shard is left to `move_slots` if `Spec.may_move` is set.
     """
     openers: dict[int, list[NodeView]] = {}
     for node in k.view.nodes.values():
         for slot in (*node.migrating, *node.importing):
             openers.setdefault(slot, []).append(node)
     finish: dict[tuple[Member, Member], list[int]] = {}
-    heirs = [heir for shard in shards for heir in shard.heirs]
+    candidates = [candidate for shard in shards for candidate in shard.heirs]
     for slot in sorted(openers):
-        heir = next((heir for heir in heirs if slot in heir.importing and heir.open_slot_keys.get(slot, 0)), None)
-        if heir is not None:
-            found.symptom(heir.member, f"it takes over from its primary: it has keys of slot {slot}")
+        candidate = next(
+            (
+                candidate
+                for candidate in candidates
+                if slot in candidate.importing and candidate.open_slot_keys.get(slot, 0)
+            ),
+            None,
+        )
+        if candidate is not None:
+            found.symptom(candidate.member, f"it takes over from its primary: it has keys of slot {slot}")
             continue
-        to = _end(k, shards, slot, openers[slot], found)
-        if to is not None:
-            finish.setdefault(to, []).append(slot)
+        pair = _resolve_slot(k, shards, slot, openers[slot], found)
+        if pair is not None:
+            finish.setdefault(pair, []).append(slot)
     roles = Roles.of(k, found)
-    for (owner, to), slots in finish.items():
-        one, other = k.nodes[owner], k.nodes[to]
-        these = _to_finish_first(k, one, other, SlotSet.of(slots))
-        if not these:
-            found.symptom(owner, f"{to} gives slots back, and has room for the rest of {counted(SlotSet.of(slots))}")
+    for (owner, pair), slots in finish.items():
+        source, target = k.nodes[owner], k.nodes[pair]
+        batch = _to_finish_first(k, source, target, SlotSet.of(slots))
+        if not batch:
+            found.symptom(owner, f"{pair} gives slots back, and has room for the rest of {counted(SlotSet.of(slots))}")
             continue
-        if not all_is_heard(k, one, other, these, found):
+        if not all_is_heard(k, source, target, batch, found):
             continue
-        if not knows_its_slots(k, other) or not roles.allow(one, other, len(finish)):
-            found.symptom(owner, f"it has its turn to finish {counted(these)}, which are open")
+        if not knows_its_slots(k, target) or not roles.allow(source, target, len(finish)):
+            found.symptom(owner, f"it has its turn to finish {counted(batch)}, which are open")
             continue
         pipeline = k.spec.migration.pipeline
-        found.do(MoveKeys(owner, one.node_id, to, other.node_id, these, begun=these, pipeline=pipeline))
+        found.do(MoveKeys(owner, source.node_id, pair, target.node_id, batch, begun=batch, pipeline=pipeline))
 
 
 def _to_finish_first(k: ClusterState, owner: NodeView, to: NodeView, slots: SlotSet) -> SlotSet:
-    """Which open slots are to be finished now: all, unless `to` lacks the memory for the rest of their keys.
+    """Return the open slots to finish now: all of them, unless `to` lacks the memory for their remaining keys.
 
-    Then those come first that need none, since all of their keys are there; and after them none, as long as `to` has
-    slots to give back: it doesn't while it takes others, and would be full for ever. Servers that move slots by
-    themselves give none back while any are open.
+    In that case, slots whose keys have all migrated come first. The others wait while `to` has slots to migrate away: a
+    node is never source and target at once, so it would otherwise stay full forever. They do not wait for atomic
+    migrations, which cannot start while slots are open.
     """
     if owner.memory is None or to.memory is None:
         return slots
     left = {slot: owner.open_slot_keys.get(slot, 0) for slot in slots}
-    rest = sum(left.values()) * owner.memory.data // max(1, owner.memory.keys)
-    if not replace(to.memory, counted=to.memory.counted + rest).refuses_writes:
+    remaining_bytes = sum(left.values()) * owner.memory.data // max(1, owner.memory.keys)
+    if not replace(to.memory, counted=to.memory.counted + remaining_bytes).refuses_writes:
         return slots
     by_keys = k.spec.migration.method == "keys" or not (owner.moves_atomically and to.moves_atomically)
-    gives_back = by_keys and k.spec.may_move and k.owned.get(to.member, SlotSet()) - k.target[to.member.shard]
-    return SlotSet.of(slot for slot in slots if not left[slot]) or (SlotSet() if gives_back else slots)
+    has_outgoing = by_keys and k.spec.may_move and k.owned.get(to.member, SlotSet()) - k.target[to.member.shard]
+    return SlotSet.of(slot for slot in slots if not left[slot]) or (SlotSet() if has_outgoing else slots)
 
 
 @dataclass
 class Roles:
-    """Who gives slots away and who takes some: nobody does both at a time."""
+    """The sources (`givers`) and targets (`takers`) of slot migrations. No node may be both at the same time."""
 
     givers: set[Member]
     takers: set[Member]
 
     @classmethod
     def of(cls, k: ClusterState, found: PlanBuilder) -> Roles:
-        """As servers are at it by themselves, and as this plan has it so far."""
+        """Return the roles in the running atomic migrations and in the `MoveKeys` steps planned so far."""
         roles = cls(set(), set())
         for node in k.view.nodes.values():
             for job in node.running_jobs:
@@ -97,7 +103,7 @@ class Roles:
         return roles
 
     def allow(self, giver: NodeView, taker: NodeView, most_givers: int) -> bool:
-        """Whether these two may do so now, beside the others; remembers it if so."""
+        """Return whether a migration is compatible with the others and the limit on sources. If so, record it."""
         if giver.member in self.takers or taker.member in self.givers:
             return False
         if giver.member not in self.givers and len(self.givers) >= most_givers:
@@ -108,10 +114,10 @@ class Roles:
 
 
 def one_database_only(ends: Iterable[NodeView]) -> Blocked | None:
-    """Why slots can't be moved between these nodes key by key, nor their end be told; None where nothing is in the way.
+    """Return `Blocked` if any of the nodes holds keys outside database 0, otherwise None.
 
-    Servers count and list the keys of a slot in one database, and send them from that one. But a slot changes hands in
-    all of them: its former owner then deletes what it still has.
+    `CLUSTER COUNTKEYSINSLOT`, `CLUSTER GETKEYSINSLOT` and `MIGRATE` work on one database, but ownership changes for all
+    of them, and the former owner deletes its remaining keys. Key-by-key migration would lose those keys.
     """
     holders = tuple(sorted(node.member for node in ends if node.other_databases))
     if not holders:
@@ -126,12 +132,12 @@ def one_database_only(ends: Iterable[NodeView]) -> Blocked | None:
 
 
 def knows_its_slots(k: ClusterState, node: NodeView) -> bool:
-    """Whether a node claims nothing that is another's already."""
+    """Return whether the node claims no slot that another node has taken with a newer epoch."""
     return node.slots.bits == k.owned.get(node.member, SlotSet()).bits
 
 
 def on_the_way(k: ClusterState, owner: NodeView, to: NodeView) -> SlotSet:
-    """The slots that are open from `owner` to `to`."""
+    """Return the slots of `owner` that are open for migration to `to`."""
     return SlotSet.of(
         slot
         for slot in {*owner.migrating, *to.importing}
@@ -139,10 +145,10 @@ def on_the_way(k: ClusterState, owner: NodeView, to: NodeView) -> SlotSet:
     ) & k.owned.get(owner.member, SlotSet())
 
 
-def _end(
+def _resolve_slot(
     k: ClusterState, shards: Sequence[Shard], slot: int, openers: Sequence[NodeView], found: PlanBuilder
 ) -> tuple[Member, Member] | None:
-    """Find how one open slot ends. Returns from whom to whom it is to be finished, where that is it."""
+    """Plan how to resolve one open slot. Return the source and target if the caller should finish its migration."""
     owner = next((k.nodes[member] for member, slots in k.owned.items() if slot in slots), None)
     others = {other for node in openers for other in (node.migrating.get(slot), node.importing.get(slot)) if other}
     away = [k.ghost_of_id[i] for i in sorted(others) if i in k.ghost_of_id and k.may_be_back(k.ghost_of_id[i])]
@@ -157,17 +163,17 @@ def _end(
     ]
     partner = _partner(k, slot, owner, openers, strays)
     ends = others | {node.node_id for node in openers}
-    hinders = one_database_only(
+    problem = one_database_only(
         node for node in k.nodes.values() if (strays if node is owner else node.node_id in ends)
     )
-    if hinders is not None:
-        found.problems.append(hinders)
+    if problem is not None:
+        found.problems.append(problem)
         return None
-    # Where the owner's keys can't go key by key, and none has gone, servers move the slot once it is closed.
-    goes_home = partner is not None and _goes_home(k, shards, slot, partner) and not owner.other_databases
-    if partner is not None and (strays or goes_home):
-        # With leave to move, and on the way home, it is one of the slots that are moved anyway.
-        return None if k.spec.may_move and goes_home else (owner.member, partner.member)
+    # If the owner has keys in other databases and no key has migrated, close the slot and migrate it atomically later.
+    toward_target = partner is not None and _is_target_primary(k, shards, slot, partner) and not owner.other_databases
+    if partner is not None and (strays or toward_target):
+        # If migration is allowed and the slot is heading for its desired shard, `move_slots` finishes it.
+        return None if k.spec.may_move and toward_target else (owner.member, partner.member)
     if strays:
         names = ", ".join(str(node.member) for node in strays)
         found.refuse(
@@ -179,8 +185,8 @@ def _end(
         return None
     unaware = next((node for node in openers if node is not owner and slot in node.slots), None)
     if unaware is not None:
-        # It has given the slot away and doesn't know yet that it is taken. Open, it sends whoever writes to the new
-        # owner; closed, it would take the write, and lose it.
+        # The former owner has not learned of the new owner yet. While the slot is open, it redirects writes there; if
+        # the slot were closed, it would accept them and lose them.
         found.symptom(unaware.member, f"it hears that {owner.member} owns slot {slot}")
         return None
     closers = {_where_to_close(k.view.member_of_id, node) for node in openers}
@@ -194,22 +200,22 @@ def _end(
 def _partner(
     k: ClusterState, slot: int, owner: NodeView, openers: Sequence[NodeView], strays: Sequence[NodeView]
 ) -> NodeView | None:
-    """The one node at the other end of an open slot, where there is just one, a primary that answers."""
-    told = owner.migrating.get(slot)
+    """Return the other node of an open slot, or None unless that is exactly one reachable primary."""
+    target_id = owner.migrating.get(slot)
     ends = {node.node_id for node in openers if node is not owner and slot in node.importing}
-    if told is not None:
-        ends = {told}
+    if target_id is not None:
+        ends = {target_id}
     candidates = [k.nodes[k.view.member_of_id[i]] for i in ends if k.view.member_of_id.get(i) in k.nodes]
     if len(candidates) != 1 or candidates[0].role is not Role.PRIMARY or candidates[0] is owner:
         return None
     return None if any(node is not candidates[0] for node in strays) else candidates[0]
 
 
-def _goes_home(k: ClusterState, shards: Sequence[Shard], slot: int, partner: NodeView) -> bool:
+def _is_target_primary(k: ClusterState, shards: Sequence[Shard], slot: int, partner: NodeView) -> bool:
     home = k.home[slot]
     return any(shard.index == home and shard.primary is partner for shard in shards)
 
 
 def _where_to_close(member_of_id: Mapping[str, Member], node: NodeView) -> Member:
-    """A replica refuses to close a slot itself, and does so when its primary is told to, open there or not."""
+    """Return the member to send `SETSLOT STABLE` to. A replica rejects it, but applies it from its primary."""
     return member_of_id.get(node.primary_id, node.member)

@@ -1,4 +1,8 @@
-"""Parsing of `CLUSTER NODES`, `INFO` and slot migration replies."""
+"""Parsing of `CLUSTER NODES`, `INFO` and slot migration replies.
+
+Formats: https://valkey.io/commands/cluster-nodes/, /cluster-info/ and /info/. Unknown fields are ignored. A malformed
+reply raises ValueError, KeyError or IndexError, which the caller converts to `errors.NotUnderstood`.
+"""
 
 from __future__ import annotations
 
@@ -16,11 +20,6 @@ from valkeyctl.dataplane.view import Job, JobState, NodeView, Peer, ReplicaLink,
 if TYPE_CHECKING:
     from valkeyctl.dataplane.client import Command
 
-# The words of the wire: what servers answer, read into our records. Nowhere else are they known.
-#
-# Formats: https://valkey.io/commands/cluster-nodes/, /cluster-info/, /info/. Answers are read tolerantly (unknown
-# fields are passed over) and never trusted: whatever can't be read raises ValueError, KeyError or IndexError, for the
-# caller to turn into NotUnderstood.
 
 WHO: Command = ("CLUSTER", "NODES")
 OBSERVATION: tuple[Command, ...] = (
@@ -28,28 +27,28 @@ OBSERVATION: tuple[Command, ...] = (
     ("CLUSTER", "INFO"),
     ("INFO", "server", "replication", "persistence", "keyspace"),
 )
-#: The same with the memory that the dataset takes, for whoever plans: agents look far too often to ask for that.
+#: `OBSERVATION` plus memory usage, for planning. The agents' frequent polls leave that section out.
 WHOLE_OBSERVATION: tuple[Command, ...] = (*OBSERVATION[:-1], (*OBSERVATION[-1], "memory"))
-#: Only servers of 9.0 and newer know it.
+#: The key counts by database. Only Valkey 9.0 and later support `JOBS`, below.
 DATABASES: Command = ("INFO", "keyspace")
 JOBS: Command = ("CLUSTER", "GETSLOTMIGRATIONS")
 DATASET: Command = ("INFO", "memory", "keyspace")
-#: To a replica: say now how far you are. Servers answer it to their primary alone, and to nobody else at all.
+#: Makes a replica send its offset to its primary at once. The client gets no reply.
 SAY_HOW_FAR: Command = ("REPLCONF", "GETACK", "*")
 ROLE: Command = ("INFO", "replication")
 NODE_TIMEOUT: Command = ("CONFIG", "GET", "cluster-node-timeout")
-_JOB_ENDS = {
+_FINAL_JOB_STATES = {
     "success": JobState.DONE,
     "failed": JobState.FAILED,
     "cancelled": JobState.FAILED,
     "canceled": JobState.FAILED,
 }
-_NOBODY = "-"
+_NO_PRIMARY = "-"
 _DATABASE = re.compile(r"db\d+")
 
 
-class StillLoading(Exception):  # noqa: N818  (what it is, not what went wrong)
-    """The server reads its dataset from disk or from its primary; `node_id` is its id."""
+class StillLoading(Exception):  # noqa: N818  (a state, not an error)
+    """The server with the ID `node_id` is loading its dataset from disk or from its primary."""
 
     def __init__(self, node_id: str) -> None:
         super().__init__(node_id)
@@ -57,25 +56,25 @@ class StillLoading(Exception):  # noqa: N818  (what it is, not what went wrong)
 
 
 def node_view(endpoint: Endpoint, replies: Sequence[bytes], node_timeout: object = None) -> NodeView:
-    """One server's view out of its answers to OBSERVATION, and to NODE_TIMEOUT where that was asked.
+    """Build a `NodeView` from the replies to `OBSERVATION` and, if it was sent, `NODE_TIMEOUT`.
 
-    Raises StillLoading for a server that isn't ready to be judged, ValueError, KeyError or IndexError for nonsense.
+    Raises StillLoading if the server is loading, and ValueError, KeyError or IndexError for a malformed reply.
     """
     nodes = _nodes(replies[0].decode())
     cluster, info = _fields(replies[1].decode()), _fields(replies[2].decode())
-    me = nodes.myself
+    myself = nodes.myself
     if info["loading"] != "0" or info.get("async_loading", "0") != "0":
-        raise StillLoading(me.node_id)
+        raise StillLoading(myself.node_id)
     replica = info["role"] == "slave"
     databases = {name: text for name, text in info.items() if _DATABASE.fullmatch(name)}
     keys = _all_keys(info)
     return NodeView(
         endpoint=endpoint,
-        node_id=me.node_id,
-        role=me.role,
-        primary_id=me.primary_id,
-        slots=me.slots,
-        config_epoch=me.config_epoch,
+        node_id=myself.node_id,
+        role=myself.role,
+        primary_id=myself.primary_id,
+        slots=myself.slots,
+        config_epoch=myself.config_epoch,
         current_epoch=int(cluster["cluster_current_epoch"]),
         state_ok=cluster["cluster_state"] == "ok",
         version=info.get("valkey_version") or info["redis_version"],
@@ -96,101 +95,105 @@ def node_view(endpoint: Endpoint, replies: Sequence[bytes], node_timeout: object
 
 
 def own_host(nodes: bytes) -> str:
-    """The name that a server gives itself in its answer to CLUSTER NODES; "" where it gives none, or tells nonsense."""
-    own = (line.split(" ", 3) for line in nodes.decode(errors="replace").splitlines())
-    address = next((words[1] for words in own if len(words) > 2 and "myself" in words[2].split(",")), "")
+    """Return the server's own host name from its `CLUSTER NODES` reply, or "" if it is missing or malformed."""
+    rows = (line.split(" ", 3) for line in nodes.decode(errors="replace").splitlines())
+    address = next((words[1] for words in rows if len(words) > 2 and "myself" in words[2].split(",")), "")
     names = address.split(",")[1:2]
     return names[0] if names and "=" not in names[0] else ""
 
 
 def jobs(reply: object) -> tuple[Job, ...]:
-    """The moves of slots in a server's answer to JOBS, newest first.
+    """Parse a `CLUSTER GETSLOTMIGRATIONS` reply, which lists the newest migration first.
 
-    A replica only tracks those of its primary, without the other end; they are left out. Raises ValueError, KeyError or
-    IndexError for nonsense.
+    Skips the entries that a replica tracks for its primary, which do not name the other node. Raises ValueError,
+    KeyError or IndexError for a malformed reply.
     """
     if not isinstance(reply, list):
-        raise ValueError("an answer of another kind")  # noqa: TRY004  (nonsense from outside is a value)
-    found: list[Job] = []
+        raise ValueError("an answer of another kind")  # noqa: TRY004  (malformed input, not a type error)
+    result: list[Job] = []
     for entry in cast("list[list[bytes | int]]", reply):
         texts = [part.decode(errors="replace") if isinstance(part, bytes) else str(part) for part in entry]
-        told = dict(zip(texts[::2], texts[1::2], strict=True))
-        gives = told["operation"].upper() == "EXPORT"
-        other = told.get("target_node" if gives else "source_node", "")
+        fields = dict(zip(texts[::2], texts[1::2], strict=True))
+        is_source = fields["operation"].upper() == "EXPORT"
+        other = fields.get("target_node" if is_source else "source_node", "")
         if not other:
             continue
-        found.append(
+        result.append(
             Job(
-                name=told["name"],
-                gives=gives,
+                name=fields["name"],
+                gives=is_source,
                 other_id=other,
-                slots=union(_span(part) for part in told["slot_ranges"].split()),
-                state=_JOB_ENDS.get(told["state"].lower(), JobState.RUNNING),
-                message=told.get("message", ""),
+                slots=union(_span(part) for part in fields["slot_ranges"].split()),
+                state=_FINAL_JOB_STATES.get(fields["state"].lower(), JobState.RUNNING),
+                message=fields.get("message", ""),
             )
         )
-    return tuple(found)
+    return tuple(result)
 
 
 def numbers(replies: Sequence[object]) -> list[int]:
-    """Answers that are numbers, as to `count_keys`. Raises ValueError for nonsense."""
-    found = [reply for reply in replies if isinstance(reply, int)]
-    if len(found) != len(replies):
+    """Return integer replies, such as those to `count_keys`. Raises ValueError for any other reply."""
+    result = [reply for reply in replies if isinstance(reply, int)]
+    if len(result) != len(replies):
         raise ValueError("an answer of another kind")
-    return found
+    return result
 
 
 def bytes_per_key(told: object) -> float:
-    """How large a server's keys are on average, with their values, by its answer to DATASET; 0 where it has none.
+    """Return the average size of a key and its value from the reply to `DATASET`, or 0 if there are no keys.
 
-    Raises ValueError or LookupError for nonsense.
+    Raises ValueError or LookupError for a malformed reply.
     """
     if not isinstance(told, bytes):
-        raise ValueError("an answer of another kind")  # noqa: TRY004  (nonsense from outside is a value)
+        raise ValueError("an answer of another kind")  # noqa: TRY004  (malformed input, not a type error)
     info = _fields(told.decode())
     dataset, keys = int(info["used_memory_dataset"]), _all_keys(info)
     return max(0, dataset - EMPTY_DATASET_BYTES) / keys if keys else 0.0
 
 
 def dataset_bytes(told: bytes) -> int:
-    """What a server's keys and values take in its memory, by its answer to DATASET."""
+    """Return `used_memory_dataset` from the reply to `DATASET`."""
     return int(_fields(told.decode())["used_memory_dataset"])
 
 
 def is_replica(told: bytes) -> bool:
-    """Whether a server calls itself a replica in its answer to WHO."""
+    """Return whether the server is a replica according to its `CLUSTER NODES` reply."""
     return _nodes(told.decode()).myself.role is Role.REPLICA
 
 
 def is_primary(info: bytes) -> bool:
-    """Whether a server calls itself a primary in its answer to ROLE."""
+    """Return whether the server is a primary according to its `INFO replication` reply."""
     return _fields(info.decode())["role"] != "slave"
 
 
 def is_empty_primary(who: object, databases: object) -> bool:
-    """Whether a server is a primary without slots and without a key, by its answers to WHO and DATABASES."""
+    """Return whether the replies to `CLUSTER NODES` and `INFO keyspace` show a primary without slots or keys."""
     if not (isinstance(who, bytes) and isinstance(databases, bytes)):
         return False
-    me = _nodes(who.decode()).myself
-    return me.role is Role.PRIMARY and not me.slots and not any(map(_DATABASE.fullmatch, _fields(databases.decode())))
+    myself = _nodes(who.decode()).myself
+    return (
+        myself.role is Role.PRIMARY
+        and not myself.slots
+        and not any(map(_DATABASE.fullmatch, _fields(databases.decode())))
+    )
 
 
 def node_table(text: str) -> tuple[Peer, Mapping[str, Peer]]:
-    """A server itself and the other nodes, by id, out of its answer to WHO or the same lines in a file on its disk.
+    """Return the server's own entry and its peers by ID, from `CLUSTER NODES` or the same lines in nodes.conf.
 
-    Raises ValueError or IndexError for nonsense.
+    Raises ValueError or IndexError for malformed text.
     """
     nodes = _nodes(text)
     return nodes.myself, nodes.peers
 
 
 def importing(text: str) -> Mapping[int, str]:
-    """The slots whose keys a server is sent one by one, each with the id of their owner, out of the same text."""
+    """Return the source node ID of each IMPORTING slot, from `CLUSTER NODES` or the same lines in nodes.conf."""
     return _nodes(text).importing
 
 
 def count_keys(slot: int) -> Command:
-    """Ask how many keys a server holds in a slot."""
+    """Return the command that counts a server's keys in `slot`."""
     return ("CLUSTER", "COUNTKEYSINSLOT", slot)
 
 
@@ -203,10 +206,10 @@ class _Nodes:
 
 
 def _nodes(text: str) -> _Nodes:
-    """Read CLUSTER NODES.
+    """Parse `CLUSTER NODES`.
 
-    A line is `<id> <ip:port@bus[,hostname]> <flags> <primary id or -> <ping sent> <pong received> <epoch> <link>
-    <slots…>`; the teller's own line also has its open slots, as `[slot->-id]` and `[slot-<-id]`.
+    Each line is `<id> <ip:port@bus[,hostname]> <flags> <primary id or -> <ping sent> <pong received> <epoch> <link>
+    <slots...>`. The `myself` line also lists open slots, as `[slot->-id]` and `[slot-<-id]`.
     """
     myself: Peer | None = None
     peers: dict[str, Peer] = {}
@@ -222,8 +225,8 @@ def _nodes(text: str) -> _Nodes:
             peer = _peer((node_id, address, flags, primary, epoch, link, slots))
             peers[peer.node_id] = peer
             continue
-        settled = [part for part in slots.split() if not part.startswith("[")]
-        myself = _peer((node_id, address, flags, primary, epoch, link, " ".join(settled)))
+        stable = [part for part in slots.split() if not part.startswith("[")]
+        myself = _peer((node_id, address, flags, primary, epoch, link, " ".join(stable)))
         for part in slots.split():
             if part.startswith("["):
                 arrow = "->-" if "->-" in part else "-<-"
@@ -239,34 +242,34 @@ def _nodes(text: str) -> _Nodes:
 _TLS_PORT = "tls-port="
 
 
-# Most nodes are known to all others in the same words, and are so at every observation. While slots move, the words
-# change at every look: each that is kept takes about 3 KB, and an agent has 96 MiB for everything.
+# Most entries are identical across nodes and observations, so they are cached. The cache is bounded because entries
+# change constantly during a migration: each takes about 3 KB, and an agent has 96 MiB in total.
 @lru_cache(maxsize=1 << 12)
 def _peer(told: tuple[str, str, str, str, str, str, str]) -> Peer:
     node_id, address, flags, primary, epoch, link, slots = told
     if len(node_id) != 40:
         raise ValueError("a node id has 40 characters")
-    where, *names = address.split(",")
-    ip_and_port, _, bus = where.partition("@")
+    socket_address, *names = address.split(",")
+    ip_and_port, _, bus = socket_address.partition("@")
     ip, _, port = ip_and_port.rpartition(":")
-    words = set(flags.split(","))
-    if not words & {"master", "slave", "handshake", "noflags"}:
+    flag_set = set(flags.split(","))
+    if not flag_set & {"master", "slave", "handshake", "noflags"}:
         raise ValueError("a node has a role")
     return Peer(
         node_id=node_id,
-        role=Role.REPLICA if "slave" in words else Role.PRIMARY,
-        primary_id="" if primary == _NOBODY else primary,
-        address="" if "noaddr" in words else ip,
-        # In the file of a server that speaks TLS the port for plaintext stands here, which is 0.
-        port=int(port) or int(next((one[len(_TLS_PORT) :] for one in names if one.startswith(_TLS_PORT)), 0)),
+        role=Role.REPLICA if "slave" in flag_set else Role.PRIMARY,
+        primary_id="" if primary == _NO_PRIMARY else primary,
+        address="" if "noaddr" in flag_set else ip,
+        # With TLS, nodes.conf has the plaintext port here, which is 0.
+        port=int(port) or int(next((field[len(_TLS_PORT) :] for field in names if field.startswith(_TLS_PORT)), 0)),
         bus_port=int(bus or 0),
         host=names[0] if names and "=" not in names[0] else "",
         config_epoch=int(epoch),
         slots=union(_span(part) for part in slots.split()) if slots else EMPTY,
         linked=link == "connected",
-        failed="fail" in words,
-        suspect="fail?" in words,
-        handshake="handshake" in words,
+        failed="fail" in flag_set,
+        suspect="fail?" in flag_set,
+        handshake="handshake" in flag_set,
     )
 
 
@@ -277,24 +280,24 @@ def _span(text: str) -> SlotSet:
 
 
 def _fields(text: str) -> dict[str, str]:
-    """Read the `name:value` lines of INFO and CLUSTER INFO."""
+    """Parse the `name:value` lines of `INFO` and `CLUSTER INFO`."""
     pairs = (line.partition(":") for line in text.splitlines() if line and not line.startswith("#"))
     return {name: value.strip() for name, colon, value in pairs if colon}
 
 
 def _all_keys(info: Mapping[str, str], which: str = "keys") -> int:
-    """The keys of all databases, in INFO's section `keyspace`; or of `which`, as "expires"."""
+    """Sum the `INFO keyspace` counter `which` ("keys" or "expires") over all databases."""
     return sum(_keys(text, which) for name, text in info.items() if _DATABASE.fullmatch(name))
 
 
 def _keys(text: str, which: str = "keys") -> int:
-    counted = dict(part.split("=", 1) for part in text.split(","))
-    return int(counted[which])
+    counts = dict(part.split("=", 1) for part in text.split(","))
+    return int(counts[which])
 
 
 def _link(info: Mapping[str, str]) -> ReplicaLink:
     up = info["master_link_status"] == "up"
-    # -1: never up since this server started; the field is there only while the link is down.
+    # The field is present only while the link is down. -1 means that it has not been up since the server started.
     down_s = int(info.get("master_link_down_since_seconds", "-1"))
     return ReplicaLink(
         up=up, syncing=info["master_sync_in_progress"] == "1", was_up=up or down_s >= 0, down_s=max(0, down_s)
@@ -302,7 +305,7 @@ def _link(info: Mapping[str, str]) -> ReplicaLink:
 
 
 def _config_number(reply: object) -> int | None:
-    """The value in an answer to CONFIG GET of one setting; None where it wasn't asked."""
+    """Return the integer in a single-setting `CONFIG GET` reply, or None if there is no such reply."""
     if not isinstance(reply, list):
         return None
     name_and_value: list[bytes] = reply

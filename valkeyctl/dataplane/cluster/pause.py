@@ -19,51 +19,51 @@ from valkeyctl.dataplane.pool import ConnectionPool
 from valkeyctl.dataplane.view import NodeView, View
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Holding the writes of running servers for a while, so that nothing changes between a look at them and their end.
+# Commands that pause writes, so that no data changes between observing the servers and stopping them.
 
 Endpoints = Mapping[Member, Endpoint]
 Answer = TypeVar("Answer")
 
 TRIES = 4
-"""How often a server that gives no answer is asked, for `TIMEOUT_S` each, until it counts as one that can't be told."""
+"""The number of attempts, of `TIMEOUT_S` each, before a server that does not reply counts as failed."""
 
 COMMANDS_NEEDED_TO_HOLD: tuple[str, ...] = ("client|pause", "client|unpause", "config|set", "info")
-"""The rights that the user needs for what is here."""
+"""The commands that the user's ACL must allow for this module."""
 
 
 def tell_settings(dialer: Dialer, endpoints: Endpoints, settings: Mapping[str, str]) -> Mapping[Member, ValkeyctlError]:
-    """Tell all these servers live settings. Returns who couldn't be told, or refuses. Idempotent."""
+    """Apply `settings` to all servers with `CONFIG SET`. Return the errors by member. Idempotent."""
     if not settings:
         return {}
     return _tell(dialer, endpoints, [("CONFIG", "SET", *(word for pair in settings.items() for word in pair))])
 
 
 def hold_writes(dialer: Dialer, primaries: Endpoints, *, for_s: float) -> Mapping[Member, ValkeyctlError]:
-    """Have all these primaries let clients' writes wait. Returns who couldn't be told.
+    """Run `CLIENT PAUSE WRITE` on the primaries for `for_s` seconds. Return the errors by member.
 
-    Writes that wait are neither acknowledged nor lost to the client, which hears of the server's end if that comes
-    first; after `for_s` seconds they go on by themselves. Told again, the time counts anew. Not for replicas that
-    haven't all yet: one would let the writes wait that are on their way from its primary (seen on 8.1 and 9.1).
+    Paused writes are not acknowledged: they either run after the pause, or the client sees the connection close if the
+    server stops first. Calling this again restarts the timer. Do not call it on a replica that is behind, because it
+    would also pause the writes from its primary (seen on 8.1 and 9.1).
     """
     return _tell(dialer, primaries, [("CLIENT", "PAUSE", round(for_s * 1000), "WRITE")])
 
 
 def release_writes(dialer: Dialer, endpoints: Endpoints) -> Mapping[Member, ValkeyctlError]:
-    """Let writes that wait go on. Returns who couldn't be told. Idempotent."""
+    """Run `CLIENT UNPAUSE` on the servers. Return the errors by member. Idempotent."""
     return _tell(dialer, endpoints, [("CLIENT", "UNPAUSE")])
 
 
 def disk_troubles(dialer: Dialer, endpoints: Endpoints) -> Mapping[Member, str]:
-    """The servers whose last write to their disk failed, each with what failed, or that don't tell."""
-    return _troubles(dialer, endpoints, kept_trouble)
+    """Return the problem of each server that failed to write its AOF (or RDB, without AOF) or could not be queried."""
+    return _persistence_problems(dialer, endpoints, kept_trouble)
 
 
 def log_troubles(dialer: Dialer, endpoints: Endpoints) -> Mapping[Member, str]:
-    """The servers whose append-only file hasn't all that they hold yet, each with why, or that don't tell."""
-    return _troubles(dialer, endpoints, log_trouble)
+    """Return the problem of each server whose AOF is not complete yet or that could not be queried."""
+    return _persistence_problems(dialer, endpoints, log_trouble)
 
 
-def _troubles(
+def _persistence_problems(
     dialer: Dialer, endpoints: Endpoints, trouble_of: Callable[[Mapping[str, str]], str]
 ) -> Mapping[Member, str]:
     def ask(talk: Session) -> str:
@@ -73,9 +73,9 @@ def _troubles(
         lines = reply.decode(errors="replace").splitlines() if isinstance(reply, bytes) else []
         return trouble_of({name: value for name, colon, value in (line.partition(":") for line in lines) if colon})
 
-    found = _each(dialer, endpoints, ask)
-    told = {member: str(answer) for member, answer in found.items()}
-    return {member: trouble for member, trouble in told.items() if trouble}
+    results = _each_with_retry(dialer, endpoints, ask)
+    messages = {member: str(answer) for member, answer in results.items()}
+    return {member: trouble for member, trouble in messages.items() if trouble}
 
 
 def _tell(dialer: Dialer, endpoints: Endpoints, commands: list[Command]) -> Mapping[Member, ValkeyctlError]:
@@ -84,59 +84,61 @@ def _tell(dialer: Dialer, endpoints: Endpoints, commands: list[Command]) -> Mapp
             if isinstance(reply, ValkeyctlError):
                 raise reply
 
-    found = _each(dialer, endpoints, tell)
-    return {member: error for member, error in found.items() if isinstance(error, ValkeyctlError)}
+    results = _each_with_retry(dialer, endpoints, tell)
+    return {member: error for member, error in results.items() if isinstance(error, ValkeyctlError)}
 
 
-def _each(
+def _each_with_retry(
     dialer: Dialer, endpoints: Endpoints, talk: Callable[[Session], Answer]
 ) -> Mapping[Member, Answer | ValkeyctlError]:
-    """All that is asked here may be asked twice, and a busy machine may keep a server from answering for a moment."""
+    """Call `talk` for all members and retry timeouts, which a busy machine can cause. `talk` must be idempotent."""
     with ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as links:
-        found = dict(links.each(endpoints, talk))
+        results = dict(links.each(endpoints, talk))
         for _ in range(TRIES - 1):
-            silent = {member: endpoints[member] for member, told in found.items() if isinstance(told, NoAnswer)}
-            found |= links.each(silent, talk)
-        return found
+            timed_out = {
+                member: endpoints[member] for member, result in results.items() if isinstance(result, NoAnswer)
+            }
+            results |= links.each(timed_out, talk)
+        return results
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Planners for what is waited for before members stop all at once: nothing is done by them, and nothing healed.
+# Planners that wait until members may stop together. They plan no actions and repair nothing.
 #
-# Every member that stops may be the one whose disk is needed later, so all of a shard are to have the same data.
+# Any member's PVC may be the one that is needed on resume, so all members of a shard must have the same data.
 
 
 def plan_pause(spec: Spec, view: View, *, members: Collection[Member], exactly: bool = False) -> Plan:
-    """What is still to be waited for before `members` may stop: that each shard's primary answers, and that all others
-    are in sync with it. Pure.
+    """Return the conditions to wait for before `members` may stop. Pure.
 
-    `exactly`: to the last byte, which comes about only while no writes do. Of shards that have no member among them
-    nothing is asked: they have stopped before. Nor of those without slots.
+    Each shard's primary must respond, and its replicas among `members` must be in sync. With `exactly`, the offsets
+    must be equal, which requires paused writes. Ignores shards without slots, and shards with no member in `members`,
+    which have already stopped.
     """
-    owners, silent, found = _owners(spec, view), silent_shards(spec, view), PlanBuilder()
+    owners, silent, builder = _owners(spec, view), silent_shards(spec, view), PlanBuilder()
     for member in sorted(members):
         owner = owners.get(member.shard)
         if member.shard in silent:
-            found.wait(Member(member.shard, 0), f"shard {member.shard} has one primary that answers")
-        elif owner and member != owner.member and not _has_all(view.nodes.get(member), owner, exactly=exactly):
-            found.wait(member, f"it has all that {owner.member}, its primary, has")
-    waits = tuple(dict.fromkeys(found.waits))
+            builder.wait(Member(member.shard, 0), f"shard {member.shard} has one primary that answers")
+        elif owner and member != owner.member and not _is_caught_up(view.nodes.get(member), owner, exactly=exactly):
+            builder.wait(member, f"it has all that {owner.member}, its primary, has")
+    waits = tuple(dict.fromkeys(builder.waits))
     return Steps(waits) if waits else Done()
 
 
 def serving_primaries(spec: Spec, view: View) -> tuple[Member, ...]:
-    """The primaries that answer, one a shard; shards in which that isn't settled have none."""
+    """Return the reachable primary of each shard that has exactly one slot owner."""
     return tuple(sorted(owner.member for owner in _owners(spec, view).values()))
 
 
 def silent_shards(spec: Spec, view: View) -> frozenset[int]:
-    """The shards that have slots, or may have some, and no settled primary that answers."""
+    """Return the shards that own or may own slots and do not have exactly one reachable slot owner."""
     k = ClusterState(spec, view)
     return frozenset(s.index for s in decide_shards(k) if owner_of(k, s) is None and not owns_nothing(k, s))
 
 
 def in_sync_with_primary(spec: Spec, view: View) -> frozenset[Member]:
-    """All members that have what their shard's primary has, or are it, as far as a look can tell under load."""
+    """Return the primaries and their in-sync replicas, allowing for normal replication lag."""
     owners = _owners(spec, view)
     return frozenset(
         member
@@ -147,11 +149,11 @@ def in_sync_with_primary(spec: Spec, view: View) -> frozenset[Member]:
 
 def _owners(spec: Spec, view: View) -> dict[int, NodeView]:
     k = ClusterState(spec, view)
-    found = {shard.index: owner_of(k, shard) for shard in decide_shards(k)}
-    return {index: owner for index, owner in found.items() if owner is not None}
+    owners = {shard.index: owner_of(k, shard) for shard in decide_shards(k)}
+    return {index: owner for index, owner in owners.items() if owner is not None}
 
 
-def _has_all(node: NodeView | None, owner: NodeView, *, exactly: bool) -> bool:
+def _is_caught_up(node: NodeView | None, owner: NodeView, *, exactly: bool) -> bool:
     if node is None or not in_sync(node, owner):
         return False
     return not exactly or lag_bytes(node, owner) == 0

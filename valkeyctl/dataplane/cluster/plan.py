@@ -24,14 +24,14 @@ from valkeyctl.dataplane.steps import Action, SetNodeTimeout, Step, Wait
 from valkeyctl.dataplane.view import Absent, Role, View, Why
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What has to be true beside the steps: members answer, all serve, and all go on to know each other.
+# Rules that only wait: all members must respond, serve, and keep knowing each other.
 
 KNOWN_FOR_GOOD = "all go on knowing it, which takes a minute after a CLUSTER FORGET"
 NEEDS_A_PERSON = frozenset({Why.AUTH_FAILED, Why.RIGHT_MISSING})
 
 
 def await_members(k: ClusterState, found: PlanBuilder) -> None:
-    """Wait for members that didn't answer. A refused login or a missing right goes away only by a person's hand."""
+    """Wait for missing members and Pods that are being replaced. AUTH and ACL failures block the plan instead."""
     for member, outcome in k.awaited.items():
         if isinstance(outcome, Absent):
             found.wait(member, "it has a running Pod", WaitReason.POD_MISSING)
@@ -45,11 +45,11 @@ def await_members(k: ClusterState, found: PlanBuilder) -> None:
 
 
 def await_service(k: ClusterState, found: PlanBuilder) -> None:
-    """Wait until every shard owns its slots and every member serves."""
+    """Wait until every shard owns its slots, and every node reports `cluster_state:ok` and stays known to its peers."""
     for shard, wanted in enumerate(k.target):
-        lacking = wanted - union(slots for member, slots in k.owned.items() if member.shard == shard)
-        if lacking:
-            found.symptom(Member(shard, 0), f"shard {shard} owns slots {lacking}")
+        missing = wanted - union(slots for member, slots in k.owned.items() if member.shard == shard)
+        if missing:
+            found.symptom(Member(shard, 0), f"shard {shard} owns slots {missing}")
     for node in k.nodes.values():
         if not node.state_ok:
             found.symptom(node.member, "it calls the cluster's state ok")
@@ -60,22 +60,20 @@ def await_service(k: ClusterState, found: PlanBuilder) -> None:
 # ----------------------------------------------------------------------------------------------------------------------
 # Let primaries serve as soon as it is safe, instead of after the node timeout.
 #
-# A primary that was in a minority waits for the node timeout (at most 5 s) before it calls the cluster's state ok, so
-# that the others can tell it if it isn't a primary any more; one without slots counts as in a minority of none. With
-# the default timeout a new cluster therefore is down for 5 s after all else is done. Here every node has been asked,
-# and all agree who owns which slots, so there is nothing left to wait for. The only thing that ends the wait is a
-# shorter timeout; it is set for the fraction of a second that the servers need to notice, and set back in the next
-# round, or by the next run.
+# A primary that was in a minority waits for the node timeout (at most 5 s) before it reports cluster_state:ok, so that
+# it can learn whether it was replaced. A primary without slots counts as being in a minority, so a new cluster stays
+# down for 5 s after it is complete. The wait is unnecessary once every node has been observed and all agree on the slot
+# owners. Only a shorter timeout ends it, so one is set for a fraction of a second and reverted by the next pass or run.
 
 SHORT_MS = 500
-"""The server waits no less, whatever the timeout is."""
+"""The server's minimum wait, regardless of the node timeout."""
 
 
 def end_the_wait(k: ClusterState, found: PlanBuilder, *, settled: bool) -> None:
-    """Shorten the timeout of primaries that only wait, and set it back on all others.
+    """Shorten the node timeout of primaries that are only waiting to serve, and restore it on all other nodes.
 
-    `settled` says that every member answers, knows every other, and agrees on all slots. It is never done under any
-    other circumstances: while nodes are still being introduced, a short timeout makes them call each other failed.
+    `settled` means that every shard has a primary and all nodes agree on the slots. The timeout is shortened only then,
+    and only if nothing else is pending: during handshakes, a short timeout makes nodes mark each other as failed.
     """
     declared = k.spec.node_timeout_ms
     if declared is None or declared <= SHORT_MS:
@@ -88,15 +86,15 @@ def end_the_wait(k: ClusterState, found: PlanBuilder, *, settled: bool) -> None:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What to do next: a pure function of what is declared and what was seen.
+# The planner.
 
 
 @dataclass(frozen=True)
 class Steps:
-    """What to do now. Any part of it may be carried out and the rest left: the state in between is safe.
+    """The plan for one pass of a cluster. Applying any subset of the steps is safe.
 
-    `blocked` is what will be left for a person when all else is done. `to_move` are the slots that have yet to be
-    moved from one living shard to another.
+    `blocked` is the problem that will remain for the user after everything else is done. `to_move` holds the slots that
+    must still migrate between live shards.
     """
 
     steps: tuple[Step, ...]
@@ -105,16 +103,16 @@ class Steps:
 
     @property
     def actions(self) -> tuple[Action, ...]:
-        """What there is to do."""
+        """Return the steps to apply."""
         return tuple(step for step in self.steps if not isinstance(step, Wait))
 
     @property
     def waits(self) -> tuple[Wait, ...]:
-        """What there is only to wait for."""
+        """Return the conditions to wait for."""
         return tuple(step for step in self.steps if isinstance(step, Wait))
 
     def describe(self) -> tuple[str, ...]:
-        """One line for a person per step."""
+        """Return one line per step, for display only."""
         return tuple(step.describe() for step in self.steps)
 
 
@@ -122,41 +120,40 @@ Plan = Done | Blocked | Steps
 
 
 def plan(spec: Spec, view: View) -> Plan:
-    """What to do next to get from what was seen to what is declared. Pure and deterministic; Done at the goal.
+    """Return the next steps from the observed to the desired state, or `Done`. Pure and deterministic.
 
-    Steps are those that can be taken from this view; after them the caller observes and plans again. What can't be
-    decided or repaired in one shard keeps nothing from being done in the others. Blocked only when nothing
-    else is left to do or to wait for.
+    The plan has only the steps that are safe given this observation; the caller applies them, observes and plans again.
+    A problem in one shard does not stop work on the others. The result is `Blocked` only if no action or wait is left.
     """
     k = ClusterState(spec, view)
-    found = PlanBuilder()
-    if not keep_to_ours(k, found):
-        return _stopped(found)
+    builder = PlanBuilder()
+    if not keep_to_ours(k, builder):
+        return _early_plan(builder)
     shards = decide_shards(k)
-    await_members(k, found)
-    settle_claims(k, shards, found)
-    apart = start_anew(k, shards, found)
-    assign_slots(k, shards, found, apart=apart)
-    introduce_members(k, shards, found, apart=apart)
-    attach_replicas(k, shards, found)
-    forget_the_gone(k, shards, found)
-    close_open_slots(k, shards, found)
-    move_slots(k, shards, found)
-    release_members(k, shards, found)
-    agreed = remind_of_slots(k, shards, found)
-    await_service(k, found)
-    end_the_wait(k, found, settled=agreed and all(shard.primary is not None for shard in shards))
-    hand_over(k, shards, found)
-    blocked = together(found.problems) if found.problems else None
-    if found.actions or found.waits:
-        return Steps((*found.actions, *found.waits), blocked, found.to_move)
+    await_members(k, builder)
+    settle_claims(k, shards, builder)
+    apart = start_anew(k, shards, builder)
+    assign_slots(k, shards, builder, apart=apart)
+    introduce_members(k, shards, builder, apart=apart)
+    attach_replicas(k, shards, builder)
+    forget_the_gone(k, shards, builder)
+    close_open_slots(k, shards, builder)
+    move_slots(k, shards, builder)
+    release_members(k, shards, builder)
+    agreed = remind_of_slots(k, shards, builder)
+    await_service(k, builder)
+    end_the_wait(k, builder, settled=agreed and all(shard.primary is not None for shard in shards))
+    hand_over(k, shards, builder)
+    blocked = together(builder.problems) if builder.problems else None
+    if builder.actions or builder.waits:
+        return Steps((*builder.actions, *builder.waits), blocked, builder.to_move)
     if blocked:
         return blocked
-    return Steps(tuple(found.symptoms), to_move=found.to_move) if found.symptoms else Done()
+    return Steps(tuple(builder.symptoms), to_move=builder.to_move) if builder.symptoms else Done()
 
 
-def _stopped(found: PlanBuilder) -> Plan:
-    """What was found where the other rules may not go on. Who is blocked, and has nothing to do, isn't kept waiting."""
+def _early_plan(found: PlanBuilder) -> Plan:
+    """Return the plan when the remaining rules may not run. Here, waits do not delay `Blocked`."""
     blocked = together(found.problems) if found.problems else None
     if blocked and not found.actions:
         return blocked

@@ -29,11 +29,11 @@ from valkeyctl.dataplane.steps import (
 from valkeyctl.dataplane.view import NodeView
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Who owns which slots: settle double claims, give away what nobody owns; never move keys.
+# Slot ownership: resolve conflicting claims and assign unowned slots. These rules move no keys.
 
 
 def settle_claims(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder) -> None:
-    """Let one of two owners go where that loses nothing: the one without any key."""
+    """Resolve conflicting claims by dropping that of a node without keys. Block if both sides hold keys."""
     for one, other, slots in k.disputes:
         if one.keys and other.keys:
             found.refuse(
@@ -49,33 +49,33 @@ def settle_claims(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder) 
         for node in shard.nodes:
             if shard.primary is None or node is shard.primary or node.member not in k.owned:
                 continue
-            # Where both hold keys, those of the one move to the other like any others.
+            # If the second owner holds keys, its slots are migrated to the primary instead.
             if not node.keys and not node.running_jobs and not k.disputes:
                 found.do(DropSlots(node.member, k.owned[node.member]))
 
 
 def assignable(k: ClusterState, shards: Sequence[Shard], shard: Shard) -> SlotSet:
-    """The planned slots that nobody owns and that a shard's primary is to be given now."""
+    """Return the unowned slots that may be assigned to the shard's primary now."""
     if _all_disks_are_empty(k) or k.must_wait_for:
         return EMPTY
-    return k.target[shard.index] & _ownerless(k, shards)
+    return k.target[shard.index] & _unowned_slots(k, shards)
 
 
 def assign_slots(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder, *, apart: Set[Member]) -> None:
-    """Give each shard's primary the planned slots that nobody owns, if it isn't `apart`.
+    """Plan the assignment of unowned slots to each shard's primary, except for the members in `apart`.
 
-    Never slots that a member which hasn't answered may own, nor those of a lost owner while somebody may take over from
-    it, or without consent where keys may be gone for good.
+    Never assigns slots that a missing member may own or that a replica of a lost owner may take over. Slots whose data
+    may be permanently lost require `allowDataLoss`.
     """
     if _all_disks_are_empty(k):
         _refuse_to_form_on_empty_disks(k, found)
         return
     if k.forgotten:
-        _refuse_to_write_off(k, found)
-    to_give = _ownerless(k, shards)
+        _refuse_emptied_shards(k, found)
+    unowned = _unowned_slots(k, shards)
     epoch = k.newest_epoch
     for shard in shards:
-        slots = k.target[shard.index] & to_give
+        slots = k.target[shard.index] & unowned
         if shard.waits_for:
             found.wait(k.spec.shard_members(shard.index)[0], shard.waits_for)
         if shard.problem is not None:
@@ -85,8 +85,8 @@ def assign_slots(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder, *
         if k.must_wait_for:
             names = ", ".join(map(str, k.must_wait_for))
             late = k.spec.formed and all(k.silent_for(member, PATIENCE_S) for member in k.must_wait_for)
-            way_out = "; to go on without it, set `allowDataLoss: true`" if late else ""
-            found.wait(shard.primary.member, f"{names} answers: it may own slots {slots}{way_out}")
+            hint = "; to go on without it, set `allowDataLoss: true`" if late else ""
+            found.wait(shard.primary.member, f"{names} answers: it may own slots {slots}{hint}")
             continue
         primary = shard.primary
         if primary.member in apart:
@@ -100,9 +100,9 @@ def assign_slots(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder, *
             _assign_in_a_cluster(primary, slots, k.view.member_of_id, found, lost=lost)
 
 
-def _ownerless(k: ClusterState, shards: Sequence[Shard]) -> SlotSet:
+def _unowned_slots(k: ClusterState, shards: Sequence[Shard]) -> SlotSet:
     if k.strangers:
-        return EMPTY  # One may own some: nobody believes it who remembers an owner with a newer epoch.
+        return EMPTY  # A foreign node may own some: peers ignore its claim if they know an owner with a newer epoch.
     given_up = frozenset[str]().union(*(shard.given_up for shard in shards))
     return (k.free - k.forgotten) | union(k.lost[node_id] for node_id in given_up)
 
@@ -112,7 +112,7 @@ def _all_disks_are_empty(k: ClusterState) -> bool:
 
 
 def _refuse_to_form_on_empty_disks(k: ClusterState, found: PlanBuilder) -> None:
-    """Volumes outlive Pods: where every one is empty, something has happened to them that a person should know of."""
+    """Block when all PVCs are empty. PVCs outlive Pods, so the user needs to know that something happened to them."""
     if k.view.missing:
         for member in k.view.missing:
             found.wait(member, "it answers: every other member's disk came back empty")
@@ -123,8 +123,8 @@ def _refuse_to_form_on_empty_disks(k: ClusterState, found: PlanBuilder) -> None:
     )
 
 
-def _refuse_to_write_off(k: ClusterState, found: PlanBuilder) -> None:
-    """A shard came back without any data, and the others were made to forget who had it (CLUSTER FORGET)."""
+def _refuse_emptied_shards(k: ClusterState, found: PlanBuilder) -> None:
+    """Block when a shard came back empty and its former owner was removed with `CLUSTER FORGET`."""
     names = " and ".join(f"shard {index}" for index in k.emptied)
     found.refuse(
         f"slots {k.forgotten} have no owner, and {names} came back without any data: what they held is gone",
@@ -136,7 +136,7 @@ def _refuse_to_write_off(k: ClusterState, found: PlanBuilder) -> None:
 def _assign_in_a_cluster(
     primary: NodeView, slots: SlotSet, owners: Container[str], found: PlanBuilder, *, lost: bool
 ) -> None:
-    """Assign what the primary itself believes to be free; first let it drop beliefs that are out of date."""
+    """Assign the slots that the primary considers free, and drop its outdated records of live owners."""
     stale = {node_id: peer.slots & slots for node_id, peer in primary.peers.items() if peer.slots.bits & slots.bits}
     outdated = union(believed for node_id, believed in stale.items() if node_id in owners)
     if outdated:
@@ -149,78 +149,73 @@ def _assign_in_a_cluster(
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Give empty members that are to take their first slots a new id, where the one that they have may be banned.
+# Reset empty members whose node ID may be banned, before they get their first slots.
 #
-# A server that forgets a node bans it for a minute, and its pings tell all others to forget it too: whoever hears that
-# drops the node and every slot that it believes to be the node's. A member under such an id can't be told from any
-# other (see `freshness`): it introduces itself again and again, and is known to all until the next ping. Given slots in
-# that moment, it would lose them in the tables of others, and nobody would serve them. Who is empty loses nothing with
-# its id, so it gets another one rather than the benefit of the doubt.
+# CLUSTER FORGET bans an ID for a minute, and the ban spreads by gossip: each receiver drops the node and its slots. A
+# banned node looks like any other (see `shards.NewNodeTracker`), because it keeps sending MEET and is known until the
+# next ping. Slots assigned in that window would vanish from the other nodes' tables and go unserved. An empty node
+# loses nothing in a reset, so it gets a new ID whenever there is doubt.
 
 
 def start_anew(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder) -> Set[Member]:
-    """Have members start anew that are to take their first slots under an id that was known before this run saw it.
+    """Plan a reset for members that are about to get their first slots under an ID that may be banned.
 
-    Returns them: nobody gives them anything, or introduces them, before.
+    Returns those members. They must get no slots and no `CLUSTER MEET` before the reset.
     """
     primaries = ((shard, shard.primary) for shard in shards if shard.primary is not None)
-    anew = {node.member for shard, node in primaries if _may_be_banned(k, node) and _takes_slots(k, shards, shard)}
-    for member in sorted(anew):
+    to_reset = {node.member for shard, node in primaries if _may_be_banned(k, node) and _takes_slots(k, shards, shard)}
+    for member in sorted(to_reset):
         found.do(ResetNode(member))
-    return anew
+    return to_reset
 
 
 def _takes_slots(k: ClusterState, shards: Sequence[Shard], shard: Shard) -> bool:
-    """Whether it is to be given slots, be they free or another's."""
+    """Return whether the shard is about to get slots, by assignment or migration."""
     from_others = k.spec.may_move and not k.disputes and k.target[shard.index] & union(k.owned.values())
     return bool(from_others or assignable(k, shards, shard))
 
 
 def _may_be_banned(k: ClusterState, node: NodeView) -> bool:
-    """Whether it is empty, to everybody and with all its replicas, and others knew its id before this run did."""
+    """Return whether the node and its replicas are empty, and its ID was in the cluster before this run saw it."""
     if node.fresh or not node.is_empty:
         return False
     if any(other.primary_id == node.node_id and other.keys for other in k.nodes.values()):
         return False
-    told = [peer for other in k.nodes.values() if (peer := other.peers.get(node.node_id)) is not None]
-    return bool(told or node.peers) and not any(peer.slots for peer in told)
+    entries = [peer for other in k.nodes.values() if (peer := other.peers.get(node.node_id)) is not None]
+    return bool(entries or node.peers) and not any(peer.slots for peer in entries)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Move slots between shards that are alive: the fewest, straight to where they are to be, from all that give at once.
+# Slot migration between live shards: as few slots as possible, directly to their target, from several sources at once.
 #
-# Slots go only to a primary that serves, whom everybody knows, and that has a copy of what it gets as soon as its shard
-# is to have one. So a shard that is new is made whole first, and one that is leaving gives all it has before it goes.
-# Where replicas find no room until others have left (`Spec.no_room`), these don't wait for them.
+# A target must be serving, be known to all nodes and, if replicas are configured, have one in sync. A new shard is
+# therefore completed before it gets slots, and a leaving shard is drained before it is removed. The replica is not
+# required if it cannot be scheduled until the leaving members are gone (`Spec.no_room`).
 #
-# Nobody gives and takes at the same time. Who takes slots raises its epoch, and with it outweighs every older claim: if
-# it had given slots away just before and hadn't heard yet that they are taken, it would have them back, without their
-# keys.
+# No node is a source and a target at the same time. A target raises its epoch, which overrides all older claims. If it
+# had just migrated slots away and not yet learned of their new owner, it would reclaim them without their keys.
 #
-# Shards that swap slots do so in parts, in turns: neither has to hold what two have. And a shard that owns none is sent
-# the keys of a single one first: a loss of its primary before it owns any concerns these alone.
+# Shards that swap slots alternate in small parts, so that neither has to hold the data of both. In a key-by-key
+# migration, a shard without slots first gets a single slot, which limits the damage if it loses its primary.
 #
-# What a server has begun by itself is never cancelled, also where it isn't wanted any more: it is let end, and its
-# slots come back. A cancel that arrives while the slots change hands lets the giver go on to take writes that are then
-# lost.
+# A running atomic migration is never canceled, even if it is no longer wanted; it finishes, and its slots migrate back.
+# A cancellation during the ownership change lets the source accept writes that are then lost.
 
 MOST_KEYS_AT_ONCE = 500_000
-"""How many keys a server is asked to move in one piece: what fails is begun again from its start, and between two
-pieces the progress is seen.
-"""
+"""The approximate key limit of one atomic migration. A failed job restarts from zero, and progress shows per job."""
 MOST_BYTES_AT_ONCE = 1 << 30
-"""The same for large values, which servers send some 100 MB of in a second."""
+"""The approximate byte limit of one atomic migration. Servers send large values at about 100 MB/s."""
 SWAPPED_PART = 8
-"""By what part of its slots a shard goes beyond its share, where it gives slots to the shard that it gets them from."""
+"""A shard that is both a target and a source receives 1/SWAPPED_PART of its slot count at a time, or what it lacks."""
 MOST_OPEN, FEWEST_OPEN = 1024, 8
-"""How many slots one primary has open at a time, where keys are sent in batches."""
+"""The bounds on the number of slots that one key-by-key migration opens at a time."""
 MOST_OPEN_KEYS = 20_000
-"""So many keys they hold, about: a slot is open no longer than it has to be."""
+"""The approximate number of keys in those open slots, which keeps each slot open only briefly."""
 
 
 @dataclass(frozen=True)
 class Transfer:
-    """Slots that one primary is to give to another. `begun` are those on the way already."""
+    """Slots to migrate from the source `giver` to the target `taker`. `begun` is the subset that is already open."""
 
     giver: NodeView
     taker: NodeView
@@ -229,7 +224,7 @@ class Transfer:
 
 
 def move_slots(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder) -> None:
-    """Move what is with another living shard than it is to be, and wait for what servers move by themselves."""
+    """Plan the migration of slots that are on the wrong live shard, and wait for running atomic migrations."""
     if k.disputes:
         return
     transfers = list(_transfers(k, shards))
@@ -240,82 +235,82 @@ def move_slots(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder) -> 
                 node.member, f"{counted(job.slots)} are moved to {k.view.member_of_id.get(job.other_id, 'a node')}"
             )
     if not k.spec.may_move:
-        _leave_it(transfers, found)
+        _refuse_migration(transfers, found)
         return
     roles = Roles.of(k, found)
-    # Who has most beyond its share gives first.
-    beyond = {one.giver.member: len(one.giver.slots) - len(k.target[one.giver.member.shard]) for one in transfers}
-    for one in sorted(transfers, key=lambda one: (not one.begun, -beyond[one.giver.member])):
-        hindrance = _hindrance(k, shards, one)
-        if hindrance is not None:
-            found.symptoms.append(hindrance)
+    # Started migrations go first, then the sources with the most excess slots.
+    excess = {one.giver.member: len(one.giver.slots) - len(k.target[one.giver.member.shard]) for one in transfers}
+    for one in sorted(transfers, key=lambda one: (not one.begun, -excess[one.giver.member])):
+        wait = _target_not_ready(k, shards, one)
+        if wait is not None:
+            found.symptoms.append(wait)
             continue
         if not all_is_heard(k, one.giver, one.taker, one.slots, found):
             continue
         if not roles.allow(one.giver, one.taker, k.spec.migration.max_parallel):
             found.symptom(one.taker.member, f"{one.giver.member} has its turn to give it {len(one.slots)} slots")
             continue
-        step = _step(k, _part_of(one, beyond) if one.taker.member in beyond else one, found)
+        step = _migration_step(k, _limit_swap(one, excess) if one.taker.member in excess else one, found)
         if step is not None:
             found.do(step)
 
 
 def _transfers(k: ClusterState, shards: Sequence[Shard]) -> Iterator[Transfer]:
-    """Who gives what to whom. Slots whose shard has no primary to take them stay where they are for now."""
-    takers = {shard.index: shard.primary for shard in shards if shard.primary is not None}
+    """Yield the required migrations. Skips slots whose target shard has no primary yet."""
+    targets = {shard.index: shard.primary for shard in shards if shard.primary is not None}
     for member in sorted(k.owned):
-        giver = k.nodes[member]
+        source = k.nodes[member]
         for shard, wanted in enumerate(k.target):
-            slots, taker = k.owned[member] & wanted, takers.get(shard)
-            if slots and taker is not None and taker is not giver:
-                yield Transfer(giver, taker, slots, on_the_way(k, giver, taker) & slots)
+            slots, target = k.owned[member] & wanted, targets.get(shard)
+            if slots and target is not None and target is not source:
+                yield Transfer(source, target, slots, on_the_way(k, source, target) & slots)
 
 
-def _leave_it(transfers: Sequence[Transfer], found: PlanBuilder) -> None:
+def _refuse_migration(transfers: Sequence[Transfer], found: PlanBuilder) -> None:
     if not transfers:
         return
-    told = ", ".join(f"{len(one.slots)} from {one.giver.member} to {one.taker.member}" for one in transfers[:4])
+    summary = ", ".join(f"{len(t.slots)} from {t.giver.member} to {t.taker.member}" for t in transfers[:4])
     more = f" and {len(transfers) - 4} more" if len(transfers) > 4 else ""
     found.refuse(
-        f"{sum(len(one.slots) for one in transfers)} slots are with another shard than declared: {told}{more}",
+        f"{sum(len(t.slots) for t in transfers)} slots are with another shard than declared: {summary}{more}",
         "The next `pulumi up` moves them.",
-        *dict.fromkeys(one.giver.member for one in transfers),
+        *dict.fromkeys(t.giver.member for t in transfers),
     )
 
 
-def _hindrance(k: ClusterState, shards: Sequence[Shard], one: Transfer) -> Wait | None:
+def _target_not_ready(k: ClusterState, shards: Sequence[Shard], one: Transfer) -> Wait | None:
     """Return the condition to wait for before the target primary may receive slots, or None if there is none."""
-    taker = one.taker
-    if not all(knows(node, taker) and knows(taker, node) for node in k.nodes.values() if node is not taker):
-        return Wait(taker.member, f"all others know {taker.member} before it takes slots")
-    if taker.is_empty and not taker.fresh:
-        return Wait(taker.member, "it takes its first slots under an id that nobody can have forgotten")
-    if not knows_its_slots(k, taker):
-        return Wait(taker.member, f"{taker.member} hears which slots it has given away")
-    if not taker.state_ok:
-        return Wait(taker.member, "it serves before it takes slots")
-    shard = next(shard for shard in shards if shard.primary is taker)
-    copies = [node for node in shard.nodes if node is not taker and in_sync(node, taker)]
-    if k.spec.replicas and not copies and not _makes_room(k, one):
-        return Wait(taker.member, "a replica is in sync with it before it takes slots", WaitReason.REPLICA_SYNC)
+    target = one.taker
+    if not all(knows(node, target) and knows(target, node) for node in k.nodes.values() if node is not target):
+        return Wait(target.member, f"all others know {target.member} before it takes slots")
+    if target.is_empty and not target.fresh:
+        return Wait(target.member, "it takes its first slots under an id that nobody can have forgotten")
+    if not knows_its_slots(k, target):
+        return Wait(target.member, f"{target.member} hears which slots it has given away")
+    if not target.state_ok:
+        return Wait(target.member, "it serves before it takes slots")
+    shard = next(shard for shard in shards if shard.primary is target)
+    synced_replicas = [node for node in shard.nodes if node is not target and in_sync(node, target)]
+    if k.spec.replicas and not synced_replicas and not _frees_capacity(k, one):
+        return Wait(target.member, "a replica is in sync with it before it takes slots", WaitReason.REPLICA_SYNC)
     return None
 
 
-def _makes_room(k: ClusterState, one: Transfer) -> bool:
-    """Whether the giver's Pods are in the way of the taker's replicas, all of which are away."""
+def _frees_capacity(k: ClusterState, one: Transfer) -> bool:
+    """Return whether the source must leave before the target's replicas, which are all missing, can be scheduled."""
     if not k.spec.no_room or one.giver.member.shard < k.spec.shards:
         return False
     members = k.spec.shard_members(one.taker.member.shard)
     return all(k.silent_for(member, PATIENCE_S) for member in members if member != one.taker.member)
 
 
-def _part_of(one: Transfer, beyond: Mapping[Member, int]) -> Transfer:
-    """What is given at once to a shard that has slots to give as well; `beyond`: how many too many each giver has."""
-    room = max(1, len(one.taker.slots) // SWAPPED_PART, -beyond[one.taker.member])
-    return replace(one, slots=one.begun or one.slots.lowest(room))
+def _limit_swap(one: Transfer, beyond: Mapping[Member, int]) -> Transfer:
+    """Limit a transfer to a target that is also a source. `beyond` is each source's number of excess slots."""
+    limit = max(1, len(one.taker.slots) // SWAPPED_PART, -beyond[one.taker.member])
+    return replace(one, slots=one.begun or one.slots.lowest(limit))
 
 
-def _step(k: ClusterState, one: Transfer, found: PlanBuilder) -> Action | None:
+def _migration_step(k: ClusterState, one: Transfer, found: PlanBuilder) -> Action | None:
     atomic = one.giver.moves_atomically and one.taker.moves_atomically
     method = k.spec.migration.method
     if method == "atomic" and not atomic:
@@ -328,81 +323,83 @@ def _step(k: ClusterState, one: Transfer, found: PlanBuilder) -> Action | None:
         )
         return None
     if not atomic or method == "keys" or one.begun:
-        if hinders := one_database_only((one.giver, one.taker)) or _cant_read(k, one):
-            found.problems.append(hinders)
+        if problem := one_database_only((one.giver, one.taker)) or _version_conflict(k, one):
+            found.problems.append(problem)
             return None
-        return _by_keys(k, one, begun_alone=atomic and method != "keys")
-    return _atomically(one, found)
+        return _key_by_key_step(k, one, begun_alone=atomic and method != "keys")
+    return _atomic_step(one, found)
 
 
-def _cant_read(k: ClusterState, one: Transfer) -> Blocked | None:
-    """Why a taker of an older line can't be sent a giver's keys: its servers don't know their format.
+def _version_conflict(k: ClusterState, one: Transfer) -> Blocked | None:
+    """Return `Blocked` if the source runs Valkey 9 or later and the older target cannot read its keys, else None.
 
-    An `up` that brings members to the newer line moves nothing before that (`Spec.slots_stay`). Who gets here has
-    declared the older one.
+    An upgrade migrates no slots until the rollout has finished (`Spec.slots_stay`), so this happens only if the spec
+    has the older version.
     """
-    giver, taker = one.giver, one.taker
-    if not giver.moves_atomically or taker.moves_atomically:
+    source, target = one.giver, one.taker
+    if not source.moves_atomically or target.moves_atomically:
         return None
     return Blocked(
-        f"{giver.member} runs Valkey {giver.version} and {taker.member} {taker.version}, which can't read keys "
+        f"{source.member} runs Valkey {source.version} and {target.member} {target.version}, which can't read keys "
         "of a newer server",
-        f'Run `pulumi up` with `version: "{line_of(giver.version)}"` and `shards: {k.spec.shards}`: it brings all '
+        f'Run `pulumi up` with `version: "{line_of(source.version)}"` and `shards: {k.spec.shards}`: it brings all '
         "members to that version first, and moves the slots after that.",
-        (giver.member, taker.member),
+        (source.member, target.member),
     )
 
 
-def _atomically(one: Transfer, found: PlanBuilder) -> Action | None:
-    """The next piece, unless one is on its way. A server doesn't begin while slots are open in it, or to be closed.
+def _atomic_step(one: Transfer, found: PlanBuilder) -> Action | None:
+    """Return the next atomic migration, or None if one to this target is running or none can start.
 
-    Nor does it with slots that it is still giving to somebody else: one that is gone, until it notices that.
+    The server rejects a migration while it has open slots. It also rejects slots that are part of another running
+    migration, which may be to a node whose failure it has not detected yet.
     """
-    giver, taker = one.giver, one.taker
-    if any(job.other_id == taker.node_id for job in giver.running_jobs):
+    source, target = one.giver, one.taker
+    if any(job.other_id == target.node_id for job in source.running_jobs):
         return None
-    if giver.migrating or taker.importing or giver.importing:
-        found.symptom(giver.member, "its open slots are closed before it gives others away")
+    if source.migrating or target.importing or source.importing:
+        found.symptom(source.member, "its open slots are closed before it gives others away")
         return None
-    free = one.slots - union(job.slots for job in giver.running_jobs)
+    free = one.slots - union(job.slots for job in source.running_jobs)
     if not free:
         return None
-    count = max(1, len(giver.slots))
-    few_keys = MOST_KEYS_AT_ONCE * count // max(1, giver.keys)
-    few_bytes = MOST_BYTES_AT_ONCE * count // max(1, giver.dataset_bytes)
-    slots = free.lowest(max(1, _steady(min(few_keys, few_bytes))))
+    count = max(1, len(source.slots))
+    limit_by_keys = MOST_KEYS_AT_ONCE * count // max(1, source.keys)
+    limit_by_bytes = MOST_BYTES_AT_ONCE * count // max(1, source.dataset_bytes)
+    slots = free.lowest(max(1, _floor_power_of_two(min(limit_by_keys, limit_by_bytes))))
     return MigrateSlots(
-        giver.member, taker.member, taker.node_id, slots, first=not taker.slots, untouched=_is_untouched(taker)
+        source.member, target.member, target.node_id, slots, first=not target.slots, untouched=_is_untouched(target)
     )
 
 
 def _is_untouched(taker: NodeView) -> bool:
-    """Whether it owns no slot, and none is on its way to it."""
+    """Return whether the node owns no slots and is not receiving any."""
     return not (taker.slots or taker.importing or taker.is_moving_slots)
 
 
-def _steady(count: int) -> int:
-    """The power of two below it: while clients write, the same piece is asked for again and again, so that it can be
-    counted how often it failed.
+def _floor_power_of_two(count: int) -> int:
+    """Round down to a power of two.
+
+    This keeps a step identical across passes while clients write, so that its failures can be counted.
     """
     return 1 << (count.bit_length() - 1) if count else 0
 
 
-def _by_keys(k: ClusterState, one: Transfer, *, begun_alone: bool) -> Action:
-    """Some slots at a time, those first that are open already; no others where servers can do it by themselves."""
-    giver, taker = one.giver, one.taker
-    few_keys = _steady(MOST_OPEN_KEYS * max(1, len(giver.slots)) // max(1, giver.keys))
-    room = min(MOST_OPEN, max(FEWEST_OPEN, few_keys)) if taker.slots else 1
-    more = 0 if begun_alone else max(0, room - len(one.begun))
+def _key_by_key_step(k: ClusterState, one: Transfer, *, begun_alone: bool) -> Action:
+    """Return a `MoveKeys` step for the open slots and, unless `begun_alone` is set, a limited number of new ones."""
+    source, target = one.giver, one.taker
+    limit_by_keys = _floor_power_of_two(MOST_OPEN_KEYS * max(1, len(source.slots)) // max(1, source.keys))
+    limit = min(MOST_OPEN, max(FEWEST_OPEN, limit_by_keys)) if target.slots else 1
+    more = 0 if begun_alone else max(0, limit - len(one.begun))
     slots = one.begun | (one.slots - one.begun).lowest(more)
     return MoveKeys(
-        giver.member,
-        giver.node_id,
-        taker.member,
-        taker.node_id,
+        source.member,
+        source.node_id,
+        target.member,
+        target.node_id,
         slots,
         begun=one.begun,
-        first=not taker.slots,
-        untouched=_is_untouched(taker),
+        first=not target.slots,
+        untouched=_is_untouched(target),
         pipeline=k.spec.migration.pipeline,
     )

@@ -37,15 +37,15 @@ from valkeyctl.dataplane.steps import (
 from valkeyctl.dataplane.view import Job, JobState, NodeView, Role, View
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Until when one `up` works on a cluster: moving slots takes as long as there is data, standing still does not.
+# The deadline of one `pulumi up`. It limits the time without progress, because migration time depends on the data.
 
 
 @dataclass
 class Deadline:
-    """`at`, by the monotonic clock; where slots come further it is put off to `still_s` seconds from then.
+    """A monotonic deadline `at`, which each advance of a slot migration extends to `still_s` seconds from then.
 
-    Each slot counts once for each shard that comes to own it, and the keys of an open slot as long as they get fewer
-    with its owner. So a member that answers now and then, or a move that is begun again and again, puts off nothing.
+    Progress means that a shard owns a slot for the first time, or that the source's key count for an open slot reaches
+    a new low. A flapping member or a migration that keeps restarting therefore does not extend the deadline.
     """
 
     at: float
@@ -54,19 +54,19 @@ class Deadline:
     _fewest_keys: dict[int, int] = field(default_factory=dict[int, int])
 
     def see(self, view: View) -> None:
-        """Takes note of how far slots are in this observation."""
-        has_come = [self._has_come_further(view), self._has_fewer_keys(view)]
-        if any(has_come):
+        """Extend the deadline if the observation shows migration progress."""
+        progressed = [self._has_gained_slots(view), self._has_fewer_keys(view)]
+        if any(progressed):
             self.at = max(self.at, time.monotonic() + self.still_s)
 
-    def _has_come_further(self, view: View) -> bool:
+    def _has_gained_slots(self, view: View) -> bool:
         owned: dict[int, SlotSet] = {}
         for member, node in view.nodes.items():
             owned[member.shard] = owned.get(member.shard, EMPTY) | node.slots
-        # A shard that is seen for the first time has what it has.
-        more = any(slots - self._owned.get(shard, slots) for shard, slots in owned.items())
+        # The first observation of a shard is the baseline, not progress.
+        gained = any(slots - self._owned.get(shard, slots) for shard, slots in owned.items())
         self._owned |= {shard: slots | self._owned.get(shard, EMPTY) for shard, slots in owned.items()}
-        return more
+        return gained
 
     def _has_fewer_keys(self, view: View) -> bool:
         keys = {
@@ -81,16 +81,16 @@ class Deadline:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The loop: observe → plan → steps → observe again, until the declared state is reached or nothing can be done.
+# The loop: observe, plan and apply until the desired state is reached or the plan is blocked.
 
 AGAIN = ", again: nothing came of it before"
-"""Said of what servers agree to and bring about, or give up, later: they don't tell which."""
+"""The suffix for a repeated `CLUSTER FAILOVER`, which returns OK whether or not the failover later succeeds."""
 
 DONE_OFTEN = MoveKeys | Introduce | Remind
-"""Told once: keys are sent in many small turns, and for a minute servers drop whom they were told to forget."""
+"""Steps that are reported only once: `MoveKeys` runs in many passes, and MEETs repeat during a FORGET's 60 s ban."""
 
 LEAST_S = 1.0
-"""So long a converge may take in any case, also where its deadline is over when it begins."""
+"""The minimum time that a reconcile gets, even if the shared deadline has already passed."""
 
 
 def converge(
@@ -107,23 +107,32 @@ def converge(
     missing_since: Mapping[Member, float] | None = None,
     decide: Callable[[Spec, View], Plan] = plan,
 ) -> View:
-    """Bring the instance into the declared state; returns the observation that shows it.
+    """Reconcile a cluster to the desired state and return the final observation.
 
-    Idempotent and resumable: killed at any point, the next run finishes. Writes nothing when all is right already.
-    `may_go_on` is called before every observation and before the steps of every round, and raises to stop there.
-    `directory` is asked before every observation, and `missing_since` is as for a `MemberTracker`. `progress` is called
-    on each change, never more than once a round. `decide` is the planner. Raises `errors.Blocked`,
-    `errors.DeadlineExceeded` after `deadline_s` seconds or at `deadline`, which is put off while slots move, or what
-    `may_go_on` and `directory` raise; all that could be done was done before.
+    Idempotent and resumable: if the process is killed at any point, the next run finishes the work. Writes nothing in
+    the desired state. Errors from `may_go_on` and `directory` propagate.
+
+    Args:
+        directory: Discovers the endpoints. `MemberTracker` caches the result briefly.
+        deadline_s: The maximum duration in seconds.
+        deadline: An additional, shared deadline that is extended while slots migrate.
+        progress: Called on each change.
+        may_go_on: Called before each observation and before applying steps. Stops the loop by raising.
+        missing_since: See `MemberTracker`.
+        decide: The planner.
+
+    Raises:
+        errors.Blocked: The plan stayed blocked, or all remaining steps exhausted their retries.
+        errors.DeadlineExceeded: Either deadline has passed.
     """
     with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=max_parallel) as links:
-        lookout = MemberTracker[NodeView](
+        tracker = MemberTracker[NodeView](
             directory, lambda at: observe_over(links, spec, at).outcomes, missing_since=missing_since
         )
         limit = _Limit(time.monotonic(), deadline_s, deadline)
         run = _Run(
             spec,
-            lookout,
+            tracker,
             links,
             may_go_on,
             ProgressEmitter(progress),
@@ -136,7 +145,7 @@ def converge(
 
 @dataclass(frozen=True)
 class _Limit:
-    """When this converge ends at the latest."""
+    """The effective deadline of one reconcile: the earlier of its own and the shared one."""
 
     began: float
     at_most_s: float
@@ -173,27 +182,27 @@ class _Run:
     pace: Pace = field(default_factory=Pace)
 
     def until_done(self) -> View:
-        last: Plan | None = None
+        previous_plan: Plan | None = None
         while True:
             self.may_go_on()
             view = View(self.freshness.mark(self.lookout.look()))
             self.limit.see(view)
-            self._note_failed_moves(view)
-            what = self.decide(self.spec, view)
-            self._follow_moves(what, view)
-            if isinstance(what, Done):
+            self._count_failed_jobs(view)
+            current_plan = self.decide(self.spec, view)
+            self._track_migration(current_plan, view)
+            if isinstance(current_plan, Done):
                 self.teller.say(READY, (), ready=True)
                 return view
-            if isinstance(what, Blocked):
-                self._wait_blocked(what, view)
+            if isinstance(current_plan, Blocked):
+                self._wait_blocked(current_plan, view)
             else:
                 self.blocked_since = None
-                self._take(what, view)
-            self._give_up_when_late(what, view)
-            self.pace.pause(self.limit.at, changed=what != last)
-            last = what
+                self._apply(current_plan, view)
+            self._check_deadline(current_plan, view)
+            self.pace.pause(self.limit.at, changed=current_plan != previous_plan)
+            previous_plan = current_plan
 
-    def _take(self, what: Steps, view: View) -> None:
+    def _apply(self, what: Steps, view: View) -> None:
         now = time.monotonic()
         self.called_for_since = {step: self.called_for_since.get(step, now) for step in what.actions}
         due = [step for step in what.actions if self._is_due(step, now)]
@@ -202,60 +211,60 @@ class _Run:
         self.may_go_on()
         failed = apply_all(self.links, due, view.endpoints)
         self.taken_at.update(dict.fromkeys(due, now))
-        lines = self._told_as_done([step for step in due if step not in failed], view)
+        lines = self._completed_steps([step for step in due if step not in failed], view)
         self.teller.say(self._summary(what, view), tuple(wait.describe() for wait in what.waits), new=lines)
         for step, error in failed.items():
             self.teller.say(f"{step.describe()}: {error}", tuple(wait.describe() for wait in what.waits))
             self._count_failure(step, error)
-        self._give_up_when_hopeless(what, view)
+        self._check_retries_exhausted(what, view)
 
-    def _told_as_done(self, done: Sequence[Action], view: View) -> tuple[CompletedStep, ...]:
-        """What was done, line by line, so that nothing that came to nothing reads as a success."""
+    def _completed_steps(self, done: Sequence[Action], view: View) -> tuple[CompletedStep, ...]:
+        """Return the records of the applied steps. A repeated failover is marked, so it does not read as a success."""
         self.asked = {step for step in self.asked if not _is_primary(step.member, view)}
-        again = [step for step in done if step in self.asked]
+        retried = [step for step in done if step in self.asked]
         self.asked |= {step for step in done if isinstance(step, Promote | Switchover)}
-        often = summarize_steps(step for step in done if isinstance(step, DONE_OFTEN))
+        repeated = summarize_steps(step for step in done if isinstance(step, DONE_OFTEN))
         return (
-            *summarize_steps(step for step in done if not isinstance(step, DONE_OFTEN) and step not in again),
-            *(replace(step.completed(), message=f"{step.describe()}{AGAIN}") for step in again),
-            *(step for step in often if step.message not in self.teller.done),
+            *summarize_steps(step for step in done if not isinstance(step, DONE_OFTEN) and step not in retried),
+            *(replace(step.completed(), message=f"{step.describe()}{AGAIN}") for step in retried),
+            *(step for step in repeated if step.message not in self.teller.done),
         )
 
-    def _follow_moves(self, what: Plan, view: View) -> None:
-        """See how far moves of slots are, and ask once what the slots hold, where it takes its time."""
+    def _track_migration(self, what: Plan, view: View) -> None:
+        """Update the migration progress, and measure the remaining slots once if the migration is slow."""
         left = what.to_move if isinstance(what, Steps) else EMPTY
         if not left and self.moves.line() and self._have_arrived(self.moves.all, view):
             self.teller.say(told(self.moves.all, EMPTY, self.moves.weight, 0.0), ())
         self.moves.see(left, moving=any(node.is_moving_slots for node in view.nodes.values()))
         if self.moves.wants_weight:
-            given = {member: node.slots & left for member, node in view.nodes.items() if node.slots.bits & left.bits}
-            self.moves.weight = weigh(self.links, given, self.lookout.endpoints)
+            outgoing = {member: node.slots & left for member, node in view.nodes.items() if node.slots.bits & left.bits}
+            self.moves.weight = weigh(self.links, outgoing, self.lookout.endpoints)
 
     def _have_arrived(self, slots: SlotSet, view: View) -> bool:
-        """Whether these slots are where they are to be: a plan may have nothing to move for other reasons."""
+        """Return whether the slots are on their target shards. A plan may lack migrations for other reasons."""
         k = ClusterState(self.spec, view)
         return slots.issubset(union(owned & k.target[member.shard] for member, owned in k.owned.items()))
 
-    def _note_failed_moves(self, view: View) -> None:
-        """Servers move slots by themselves and tell afterwards that they failed: count that like a failed step.
+    def _count_failed_jobs(self, view: View) -> None:
+        """Count each newly failed atomic migration as a failure of the step that started it.
 
-        What had failed before the first look isn't this run's.
+        Ignores migrations that had failed before the first observation.
         """
-        ended = {
+        failed_jobs = {
             job.name: (node, job)
             for node in view.nodes.values()
             for job in node.jobs
             if job.gives and job.state is JobState.FAILED
         }
-        # Kept, since who doesn't answer for a moment tells of the same ones again.
-        known, self.jobs_known = self.jobs_known, {*(self.jobs_known or ()), *ended}
+        # Accumulate the names, because a briefly unreachable node reports the same jobs again.
+        known, self.jobs_known = self.jobs_known, {*(self.jobs_known or ()), *failed_jobs}
         if known is None:
             return
-        for node, job in (ended[name] for name in ended if name not in known):
-            begun_by = (node.member, job.other_id, job.slots)
+        for node, job in (failed_jobs[name] for name in failed_jobs if name not in known):
+            job_key = (node.member, job.other_id, job.slots)
             for step in self.taken_at:
-                if isinstance(step, MigrateSlots) and (step.member, step.to_id, step.slots) == begun_by:
-                    error = errors.ErrorReply(_told_of(job, view), where=where(node.endpoint))
+                if isinstance(step, MigrateSlots) and (step.member, step.to_id, step.slots) == job_key:
+                    error = errors.ErrorReply(_describe_failure(job, view), where=where(node.endpoint))
                     self.teller.say(f"{step.describe()}: {error}", ())
                     self._count_failure(step, error)
 
@@ -264,19 +273,19 @@ class _Run:
             return False
         if now - self.called_for_since[step] < step.sure_in_s:
             return False
-        rest_s = max(step.settles_in_s, 0.25 * self.failures.get(step, 0))
-        return now - self.taken_at.get(step, float("-inf")) >= rest_s
+        backoff_s = max(step.settles_in_s, 0.25 * self.failures.get(step, 0))
+        return now - self.taken_at.get(step, float("-inf")) >= backoff_s
 
     def _count_failure(self, step: Step, error: errors.ValkeyctlError) -> None:
-        """Remember what a server refuses again and again. One that couldn't be reached shows at the next look."""
+        """Count a rejected step toward `TRIES`. Connection errors do not count; the next observation shows them."""
         if isinstance(error, errors.Unreachable):
             return
         self.failures[step] = self.failures.get(step, 0) + 1
         if self.failures[step] >= TRIES:
             self.hopeless[step] = error
 
-    def _give_up_when_hopeless(self, what: Steps, view: View) -> None:
-        """When only steps are left that servers keep refusing, a person is needed; the rest has been done before."""
+    def _check_retries_exhausted(self, what: Steps, view: View) -> None:
+        """Raise `errors.Blocked` if nothing is left but steps that have exhausted their retries."""
         if not self.hopeless or what.waits or any(step not in self.hopeless for step in what.actions):
             return
         step = next(step for step in what.actions if step in self.hopeless)
@@ -296,7 +305,7 @@ class _Run:
         if now - self.blocked_since >= max(SETTLE_S, what.passes_in_s):
             raise errors.Blocked(what.reason, remedy=what.remedy, view=view, done=self.teller.done)
 
-    def _give_up_when_late(self, what: Plan, view: View) -> None:
+    def _check_deadline(self, what: Plan, view: View) -> None:
         if time.monotonic() < self.limit.at:
             return
         waits = [wait.describe() for wait in what.waits] if isinstance(what, Steps) else []
@@ -336,10 +345,10 @@ def _is_primary(member: Member, view: View) -> bool:
     return node is not None and node.role is Role.PRIMARY
 
 
-def _told_of(job: Job, view: View) -> str:
-    """Why a move failed, in the words of both servers: often only the one at the other end knows."""
-    words = [job.message]
-    to = view.nodes.get(view.member_of_id.get(job.other_id, Member(-1, -1)))
-    words += [other.message for other in to.jobs if other.name == job.name] if to is not None else []
-    told = "; ".join(dict.fromkeys(word.rstrip(".") for word in words if word)) or "it was cancelled"
-    return f"the move of {counted(job.slots)} failed: {told}"
+def _describe_failure(job: Job, view: View) -> str:
+    """Describe a failed migration with the messages of both nodes, because often only the target has the cause."""
+    messages = [job.message]
+    target = view.nodes.get(view.member_of_id.get(job.other_id, Member(-1, -1)))
+    messages += [other.message for other in target.jobs if other.name == job.name] if target is not None else []
+    reason = "; ".join(dict.fromkeys(message.rstrip(".") for message in messages if message)) or "it was cancelled"
+    return f"the move of {counted(job.slots)} failed: {reason}"

@@ -16,20 +16,20 @@ from valkeyctl.dataplane.steps import Detach, Promote, Remind, Replicate, Switch
 from valkeyctl.dataplane.view import NodeView, Role
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Make every member that isn't its shard's primary a replica of it, without losing what it may hold alone.
+# Replication: attach every other member to its shard's primary, without discarding data that only it may hold.
 
 MOST_LAG_BYTES = 1 << 20
-"""How far a replica may be behind and still count as in sync: what is in flight under load, no more."""
+"""The maximum lag of a replica that counts as in sync. It allows for the writes in flight under load."""
 
 
 def attach_replicas(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder) -> None:
-    """Attach, watch syncing, and where a shard has no primary at all, find one."""
+    """Plan `CLUSTER REPLICATE`, wait for synchronization, and find a primary for each shard that has none."""
     for shard in shards:
         if shard.heirs:
-            _help_election(k, shard, found)
+            _plan_failover(k, shard, found)
         if shard.primary is None:
             if not shard.heirs and not shard.waits_for and shard.problem is None:
-                _free_a_replica(k, shard, found)
+                _detach_a_replica(k, shard, found)
             continue
         for node in shard.nodes:
             if node is not shard.primary and node.member not in k.owned:
@@ -37,12 +37,12 @@ def attach_replicas(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder
 
 
 def lag_bytes(replica: NodeView, primary: NodeView) -> int:
-    """How far a replica is behind its primary."""
+    """Return the replication lag in bytes."""
     return max(0, primary.offset - replica.offset)
 
 
 def in_sync(replica: NodeView, primary: NodeView) -> bool:
-    """Whether a replica follows this primary, with its link up and its offset caught up."""
+    """Return whether `replica` replicates `primary` with its link up and a lag of at most `MOST_LAG_BYTES`."""
     link = replica.link
     follows = replica.primary_id == primary.node_id and link is not None and link.up and not link.syncing
     return follows and lag_bytes(replica, primary) <= MOST_LAG_BYTES
@@ -79,20 +79,19 @@ def _replicate(k: ClusterState, node: NodeView, primary: NodeView, found: PlanBu
     if peer is None or peer.handshake or peer.role is not Role.PRIMARY:
         found.wait(node.member, f"it knows {primary.member} as a primary")
     elif primary.member not in k.owned and k.target[primary.member.shard] - union(k.owned.values()):
-        # Its choice isn't final before it owns slots: a member with the data may still turn up. But where others own
-        # all that it is to get, there is no such member, and it needs a copy before it gets them.
+        # The choice of primary is not final until it owns slots, because a member with the data may still appear. If
+        # other shards own all its target slots, there is no such member, and it needs a replica before they migrate.
         found.symptom(node.member, f"{primary.member} owns slots")
     else:
         found.do(Replicate(node.member, primary.member, primary.node_id))
 
 
-def _help_election(k: ClusterState, shard: Shard, found: PlanBuilder) -> None:
-    """Bring about what doesn't come about by itself: an election that no replica asks for, or, where a person declared
-    it, a takeover without one.
+def _plan_failover(k: ClusterState, shard: Shard, found: PlanBuilder) -> None:
+    """Plan a forced failover if no replica will start an election, or a takeover if the user's setting allows it.
 
-    A replica doesn't ask that was restarted and has never been linked since, nor one that lost its link long ago: to
-    the server its data is of unknown age, or too old. Here it is the best copy there is: all members of its shard
-    answer, or have been silent for as long as was declared.
+    A replica starts no election if it has not connected to its primary since it restarted, or lost the link too long
+    ago, because Valkey considers its data too old. It is still the best available copy once all members of its shard
+    have responded or have been missing for the configured `takeover` time.
     """
     if shard.problem is not None:
         return
@@ -103,10 +102,10 @@ def _help_election(k: ClusterState, shard: Shard, found: PlanBuilder) -> None:
     after_s = k.spec.takeover_after_s
     missing = [member for member in k.spec.shard_members(shard.index) if member in k.view.missing]
     if not missing:
-        asks_itself = any(asks_for_votes(k, heir) for heir in shard.heirs)
+        leave_to_server = any(asks_for_votes(k, candidate) for candidate in shard.heirs)
     else:
-        asks_itself = after_s is None or not all(k.silent_for(member, after_s) for member in missing)
-    if asks_itself or not k.majority_heard or len({heir.primary_id for heir in shard.heirs}) != 1:
+        leave_to_server = after_s is None or not all(k.silent_for(member, after_s) for member in missing)
+    if leave_to_server or not k.majority_heard or len({candidate.primary_id for candidate in shard.heirs}) != 1:
         return
     voters = [k.nodes[member] for member in k.owned]
     if voters and all(knows(voter, best) and knows(best, voter) for voter in voters):
@@ -114,14 +113,14 @@ def _help_election(k: ClusterState, shard: Shard, found: PlanBuilder) -> None:
 
 
 def best_copy(heirs: Sequence[NodeView]) -> NodeView:
-    """The replica that has most of what its lost primary had."""
+    """Return the best failover candidate: by highest offset, then most keys, then lowest ordinal."""
     return max(heirs, key=lambda n: (n.offset, n.keys, -n.member.ordinal))
 
 
-def _free_a_replica(k: ClusterState, shard: Shard, found: PlanBuilder) -> None:
-    """Where all of a shard's members replicate nodes of other shards, make one a primary again.
+def _detach_a_replica(k: ClusterState, shard: Shard, found: PlanBuilder) -> None:
+    """Detach one member of a shard whose members all replicate nodes of other shards, so that it becomes a primary.
 
-    Only one whose data is a copy of a primary that answers, or that has none.
+    Only a member that has no data or is in sync with a reachable primary is detached.
     """
     if any(member in k.view.missing for member in k.spec.shard_members(shard.index)):
         return
@@ -136,86 +135,87 @@ def _free_a_replica(k: ClusterState, shard: Shard, found: PlanBuilder) -> None:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Before slots or a role change hands: those who have a say in it have heard what they need to know.
+# Gossip preconditions for slot migration and switchover.
 #
-# Slots: who takes them has heard whose they are, and how new that claim is.
+# Migration: the target must know the source's slots and config epoch. Otherwise it considers the slots unowned and
+# rejects both migrated keys and clients. The target also raises its epoch only above those that it knows, and must end
+# up above the source's: both claim the slot for a moment, and the node with the lower epoch deletes its keys. A source
+# that shares its epoch with another primary must wait, because resolving that collision may raise its epoch.
 #
-# To a server that hasn't heard, a slot has no owner, and it turns away keys that are sent to it, and clients. And who
-# takes a slot raises its epoch above all that it knows of. It has to end up above the giver's: until the giver has
-# heard that the slot is taken, it claims it too, and the newer epoch has it, the other side deleting its keys. Two
-# primaries with one epoch settle that when they hear of each other, the one by raising its own; so no such one gives
-# slots away.
-#
-# A role: a primary hands over to none but its replicas, and nobody votes for who isn't one. A server that has just
-# begun to replicate is none to those whom it hasn't pinged since, which may take half a node timeout. Measured: asked
-# for too early, a handover is given up after 5 s, and where just the primary has heard, it holds all writes back for as
-# long.
+# Switchover: the primary and the voters must know the candidate as a replica. They learn of a new replica at its next
+# ping, which may take half the node timeout. A switchover that starts earlier times out after 5 s (measured), and
+# pauses writes for that long if only the primary knows the replica.
 
 
 def all_is_heard(k: ClusterState, giver: NodeView, taker: NodeView, slots: SlotSet, found: PlanBuilder) -> bool:
-    """Whether these slots may go from the one to the other. Where something hasn't been heard yet, has it told."""
+    """Return whether gossip has converged enough to migrate `slots`. If not, plan the missing announcement."""
     peer = taker.peers.get(giver.node_id)
     if peer is None or not slots.issubset(peer.slots) or peer.config_epoch < giver.config_epoch:
         found.symptom(taker.member, f"it hears which slots {giver.member} owns")
         _tell(giver, taker, found)
         return False
-    for rival in k.view.nodes.values():
-        if rival is not giver and rival.role is Role.PRIMARY and rival.config_epoch == giver.config_epoch:
-            found.symptom(giver.member, f"it has an epoch that {rival.member} hasn't")
-            # The one with the smaller id gives way, when it hears of the other.
-            smaller, larger = sorted((giver, rival), key=lambda node: node.node_id)
+    for other in k.view.nodes.values():
+        if other is not giver and other.role is Role.PRIMARY and other.config_epoch == giver.config_epoch:
+            found.symptom(giver.member, f"it has an epoch that {other.member} hasn't")
+            # The node with the smaller ID raises its epoch when it receives a packet from the other.
+            smaller, larger = sorted((giver, other), key=lambda node: node.node_id)
             _tell(larger, smaller, found)
             return False
     return True
 
 
 def role_is_heard(k: ClusterState, primary: NodeView, heir: NodeView, found: PlanBuilder) -> bool:
-    """Whether the primary and a majority of the voters know that `heir` is its replica. Has those told who don't."""
-    deaf = [node for node in (k.nodes[member] for member in sorted(k.owned)) if not _is_replica_to(node, heir, primary)]
-    for node in deaf:
+    """Return whether the primary and a majority of the voters know the candidate `heir` as its replica.
+
+    Plans an announcement to each voter that does not.
+    """
+    unaware = [
+        node for node in (k.nodes[member] for member in sorted(k.owned)) if not _sees_as_replica(node, heir, primary)
+    ]
+    for node in unaware:
         _tell(heir, node, found)
-    return primary not in deaf and len(k.owned) - len(deaf) > len(k.elector_ids) // 2
+    return primary not in unaware and len(k.owned) - len(unaware) > len(k.elector_ids) // 2
 
 
-def _is_replica_to(node: NodeView, heir: NodeView, primary: NodeView) -> bool:
+def _sees_as_replica(node: NodeView, heir: NodeView, primary: NodeView) -> bool:
     peer = node.peers.get(heir.node_id)
     return peer is not None and peer.role is Role.REPLICA and peer.primary_id == primary.node_id
 
 
 def _tell(teller: NodeView, other: NodeView, found: PlanBuilder) -> None:
-    """Otherwise it hears at the next ping between the two, which may take half a node timeout."""
+    """Plan a `Remind` from `teller` to `other`, since the next regular ping may take half the node timeout."""
     step = Remind(teller.member, other.member)
     if knows(teller, other) and knows(other, teller) and step not in found.actions:
         found.do(step)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Move the primary's role within a shard, as planned: a handover, never a takeover.
+# Switchover: a planned change of a shard's primary, never a takeover.
 #
-# The server does it without losing an acknowledged write, and without a pause that clients notice, as long as the
-# replica is in sync and a majority of the primaries agrees. So it is asked for in no other state, and for one shard at
-# a time: two elections at once may need a second try, for which both primaries would have to stand still.
+# CLUSTER FAILOVER loses no acknowledged write and pauses writes only briefly, provided that the replica is in sync and
+# a majority of the primaries votes for it. It is planned only in that state, and for one shard at a time: concurrent
+# elections may need a retry, during which both primaries pause writes.
 
 
 def hand_over(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder) -> None:
-    """Hand the primary's role to the members that are declared to have it."""
+    """Plan a switchover to the members in `Spec.primaries`, one per pass and only if no other action is planned."""
     busy = bool(found.actions)
     for shard in shards:
         ordinal, primary = k.spec.primaries.get(shard.index), owner_of(k, shard)
         if ordinal is None or primary is None or primary.member.ordinal == ordinal:
             continue
         wanted = Member(shard.index, ordinal)
-        heir = k.nodes.get(wanted)
-        if not busy and heir is not None and can_hand_over(k, shards, primary, heir):
-            busy = move_role(k, primary, heir, found)
+        candidate = k.nodes.get(wanted)
+        if not busy and candidate is not None and can_hand_over(k, shards, primary, candidate):
+            busy = move_role(k, primary, candidate, found)
         else:
-            trouble = "" if heir is None else trouble_of_heir(heir.disk_trouble, primary.disk_trouble)
-            why = f" ({trouble})" if trouble else ""
+            disk_problem = "" if candidate is None else trouble_of_heir(candidate.disk_trouble, primary.disk_trouble)
+            why = f" ({disk_problem})" if disk_problem else ""
             found.symptom(wanted, f"it can take the primary's role over from {primary.member}{why}")
 
 
 def move_role(k: ClusterState, primary: NodeView, heir: NodeView, found: PlanBuilder) -> bool:
-    """Hand the role over, or first have told who has to know the heir; returns whether it is handed over now."""
+    """Plan a switchover to `heir` and return True, or plan the announcements that it needs first and return False."""
     if role_is_heard(k, primary, heir, found):
         found.do(Switchover(heir.member, primary.member))
         return True
@@ -224,21 +224,21 @@ def move_role(k: ClusterState, primary: NodeView, heir: NodeView, found: PlanBui
 
 
 def owner_of(k: ClusterState, shard: Shard) -> NodeView | None:
-    """A shard's primary that owns slots and is the only one that does; None while that isn't settled."""
+    """Return the shard's primary if it is the shard's only reachable slot owner, otherwise None."""
     owners = [node for node in shard.nodes if node.member in k.owned]
     return owners[0] if len(owners) == 1 and shard.primary is owners[0] else None
 
 
 def is_fit(heir: NodeView, primary: NodeView) -> bool:
-    """Whether a replica has all that its primary has, and wouldn't refuse writes that are taken now for its disk."""
+    """Return whether the candidate `heir` is in sync and has no disk problem, unless the primary has one too."""
     return in_sync(heir, primary) and not trouble_of_heir(heir.disk_trouble, primary.disk_trouble)
 
 
 def can_hand_over(k: ClusterState, shards: Sequence[Shard], primary: NodeView, heir: NodeView) -> bool:
-    """Whether a handover from `primary` to `heir` will go through now, and disturbs nothing that is under way.
+    """Return whether a switchover from `primary` to `heir` can succeed now without disturbing other operations.
 
-    Not while somebody else is about to be elected anywhere (a voter has one vote in an epoch), nor while keys of the
-    shard are on their way, nor before the voters know the heir.
+    It cannot while any failover is pending (a voter has one vote per epoch), while the shard is migrating slots, or
+    before a majority of the voters has a link to the candidate.
     """
     if any(shard.heirs for shard in shards) or not k.majority_heard:
         return False

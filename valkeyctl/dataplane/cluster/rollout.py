@@ -16,54 +16,56 @@ from valkeyctl.dataplane.plan import Done, PlanBuilder
 from valkeyctl.dataplane.view import NodeView, View
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Planners for roles, while agents are held off: what else is to be healed meanwhile is for whoever uses them.
+# Switchover planners for use while the agents' reconcile is suspended. The caller is responsible for other repairs.
 
 
 def plan_roles(spec: Spec, view: View) -> Plan:
-    """What to do next so that the members named in `spec.primaries` have the role, and every node knows it. Pure.
+    """Plan the switchovers to the members in `spec.primaries`, until every node knows the new primaries. Pure.
 
-    The former primary need not be in sync again: the new one's version may be one that it can't follow.
+    Does not wait for the former primary to resynchronize, because it may be unable to replicate a newer version.
     """
     k = ClusterState(spec, view)
     shards = decide_shards(k)
-    found = PlanBuilder()
-    hand_over(k, shards, found)
+    builder = PlanBuilder()
+    hand_over(k, shards, builder)
     for shard in shards:
         if shard.index in spec.primaries and owner_of(k, shard) is None and not owns_nothing(k, shard):
-            found.wait(Member(shard.index, 0), f"shard {shard.index} has one primary that answers")
-    remind_of_slots(k, shards, found)
-    steps = (*found.actions, *found.waits, *found.symptoms)
+            builder.wait(Member(shard.index, 0), f"shard {shard.index} has one primary that answers")
+    remind_of_slots(k, shards, builder)
+    steps = (*builder.actions, *builder.waits, *builder.symptoms)
     return Steps(steps) if steps else Done()
 
 
 def plan_retreat(spec: Spec, view: View, *, keep: int) -> Plan:
-    """What to do next so that every primary is among the first `keep` members of its shard. Pure.
+    """Plan the switchovers before a scale-in, so that every primary has an ordinal below `keep`. Pure.
 
-    `spec` has all members that there are now, those that are to go among them. A shard whose primary can't be told is
-    waited for, since it may be one that goes; one without slots has nothing to lose with any of them. Meanwhile the
-    members are healed as ever, or who came back empty would be waited for in vain; but no slot changes its shard.
+    `spec` must include the members that will be removed. A shard whose primary is unknown is waited for, because that
+    primary may be one of them; a shard without slots is not. While waiting, the plan includes the normal repairs, or a
+    member that came back empty would never synchronize. No slots migrate.
     """
     k = ClusterState(spec, view)
     shards = decide_shards(k)
-    found = PlanBuilder()
+    builder = PlanBuilder()
     for shard in shards:
-        _retreat(k, shards, shard, keep, found)
-    waits = (*found.waits, *found.symptoms)
-    if found.actions or not waits:
-        return Steps((*found.actions, *waits)) if found.actions else Done()
-    # Nobody has said whether there are volumes: where all is empty, they may be what was lost, and that takes consent.
-    healing = plan(replace(spec, slots_stay=True, persistent=True), view)
-    return Steps((*(healing.actions if isinstance(healing, Steps) else ()), *waits))
+        _plan_shard_scale_in(k, shards, shard, keep, builder)
+    waits = (*builder.waits, *builder.symptoms)
+    if builder.actions or not waits:
+        return Steps((*builder.actions, *waits)) if builder.actions else Done()
+    # It is unknown here whether there are PVCs. Assume so, so that re-forming an empty cluster needs `allowDataLoss`.
+    repair = plan(replace(spec, slots_stay=True, persistent=True), view)
+    return Steps((*(repair.actions if isinstance(repair, Steps) else ()), *waits))
 
 
 def leaving_primaries(spec: Spec, view: View, *, keep: int) -> tuple[NodeView, ...]:
-    """The primaries among those that are to go."""
+    """Return the primaries that the scale-in would remove: those with an ordinal of `keep` or higher."""
     k = ClusterState(spec, view)
     owners = (owner_of(k, shard) for shard in decide_shards(k))
     return tuple(owner for owner in owners if owner is not None and owner.member.ordinal >= keep)
 
 
-def _retreat(k: ClusterState, shards: tuple[Shard, ...], shard: Shard, keep: int, found: PlanBuilder) -> None:
+def _plan_shard_scale_in(
+    k: ClusterState, shards: tuple[Shard, ...], shard: Shard, keep: int, found: PlanBuilder
+) -> None:
     primary = owner_of(k, shard)
     first = Member(shard.index, 0)
     if primary is None:
@@ -75,8 +77,8 @@ def _retreat(k: ClusterState, shards: tuple[Shard, ...], shard: Shard, keep: int
             if node.member.ordinal >= keep and node.slots:
                 found.wait(node.member, f"it hears that {primary.member} has taken over")
         return
-    heirs = [node for node in shard.nodes if node.member.ordinal < keep and is_fit(node, primary)]
-    best = min(heirs, key=lambda node: (lag_bytes(node, primary), node.member.ordinal), default=None)
+    candidates = [node for node in shard.nodes if node.member.ordinal < keep and is_fit(node, primary)]
+    best = min(candidates, key=lambda node: (lag_bytes(node, primary), node.member.ordinal), default=None)
     if best is None:
         found.wait(
             first,
@@ -90,14 +92,14 @@ def _retreat(k: ClusterState, shards: tuple[Shard, ...], shard: Shard, keep: int
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What the data plane aims at while Pods are yet to be replaced and servers are of several release lines. Pure.
+# The interim spec while a rollout is pending and the servers run different minor versions.
 
 
 def upgraded_first(spec: Spec, view: View, *, outdated: bool) -> Spec:
-    """The specification; where servers are of several lines and Pods are `outdated`, one by which no slot moves.
+    """Return the spec, with `slots_stay` set if Pods are `outdated` and the servers run different minor versions.
 
-    A newer server can't give back what it got from an older one. So all are brought to one line first: whatever is
-    declared next, the slots can still get there.
+    Slots cannot migrate back from a newer server to an older one. Upgrading all members first keeps every later layout
+    reachable.
     """
-    lines = {line_of(node.version) for node in view.nodes.values()}
-    return replace(spec, slots_stay=True) if outdated and len(lines) > 1 else spec
+    minor_versions = {line_of(node.version) for node in view.nodes.values()}
+    return replace(spec, slots_stay=True) if outdated and len(minor_versions) > 1 else spec

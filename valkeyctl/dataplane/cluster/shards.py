@@ -12,29 +12,31 @@ from valkeyctl.dataplane.plan import Blocked
 from valkeyctl.dataplane.view import NodeView, Outcome, Role
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Whose id nobody can have forgotten: those that a run has seen before any other node knew them, or with their slots.
+# Tracking of the node IDs that cannot be banned.
 #
-# A server that forgets a node bans it for a minute, has the others forget it too by its pings, and tells nobody whom it
-# bans. Who is banned comes back nevertheless: since 8.1 a node without a link from another one introduces itself to it
-# again, once in a node timeout, and a ban doesn't turn introductions away. For a moment everybody then knows it, just
-# as if nothing were wrong, until the next pings have it forgotten again. One look can't tell the two apart. That an id
-# was seen while nobody knew it can: whom nobody knew, nobody has forgotten. Where somebody was seen to lack a node,
-# time tells: whom all know for as long as pings take to reach everybody isn't banned any more.
+# CLUSTER FORGET bans an ID for a minute and spreads the ban by gossip, but no command lists the bans. Since Valkey 8.1,
+# a node without an inbound link from a peer repeats its MEET once per node timeout, and a ban does not reject a MEET. A
+# banned node is therefore briefly known to all peers, until the next pings remove it again. A single observation cannot
+# distinguish it from a healthy node, but several can:
+#
+# - An ID that was observed before any node knew it cannot have been forgotten.
+# - An ID that all nodes know as the owner of its slots is established.
+# - An ID that some node did not know is no longer banned once all nodes have known it for a full ping cycle.
 
 NODE_TIMEOUT_MS = 15000
-"""The servers' own default."""
+"""Valkey's default `cluster-node-timeout`."""
 MARGIN_S = 1.0
 
 
 def pings_take_s(spec: Spec) -> float:
-    """Within how many seconds every node hears from every other: they ping whom they haven't for half a timeout."""
+    """Return the seconds within which every node pings every other: half the node timeout, plus a margin."""
     return (spec.node_timeout_ms or NODE_TIMEOUT_MS) / 2000 + MARGIN_S
 
 
 class NewNodeTracker:
-    """Watches the ids of one run, over all its looks. Not for several threads.
+    """A tracker of node IDs across the observations of one reconcile. Not thread-safe.
 
-    `pings_take_s`: see the function of that name.
+    `pings_take_s` is the result of the function of that name.
     """
 
     def __init__(self, pings_take_s: float) -> None:
@@ -43,13 +45,13 @@ class NewNodeTracker:
         self._new: set[str] = set()
         self._settled: set[str] = set()
         self._known_to: dict[str, frozenset[str]] = {}
-        self._lacked_at: dict[str, float] = {}
+        self._unknown_at: dict[str, float] = {}
 
     def mark(self, outcomes: Mapping[Member, Outcome]) -> Mapping[Member, Outcome]:
-        """The outcomes of one look, with `NodeView.fresh` and `NodeView.lacked` as all looks so far have them.
+        """Return the outcomes with `NodeView.fresh` and `NodeView.lacked` set from all observations so far.
 
-        An id isn't fresh any more when a node that knew it knows it no longer. A node that knows nobody now was reset
-        itself, and has forgotten none of the others.
+        An ID stops being fresh when a node that knew it no longer does. A node without any peers is ignored for that,
+        because it was reset rather than sent a FORGET.
         """
         nodes = [outcome for outcome in outcomes.values() if isinstance(outcome, NodeView)]
         known_to = {
@@ -57,17 +59,17 @@ class NewNodeTracker:
             for node in nodes
         }
         before = self._known_to
-        forgotten = _union(before.get(teller, frozenset()) - known for teller, known in known_to.items() if known)
+        forgotten = _union(before.get(reporter, frozenset()) - known for reporter, known in known_to.items() if known)
         self._new -= forgotten
         self._settled -= forgotten
         known_to_any = _union(known_to.values())
-        # A reset that keeps the id keeps the epoch too, but for a node that never heard of one.
+        # A soft reset keeps both the ID and the epoch, so a nonzero epoch shows that the ID is not new.
         self._new |= {
             node.node_id
             for node in nodes
             if not node.peers and not node.current_epoch and node.node_id not in known_to_any
         }
-        lacked = self._lacked(known_to, forgotten)
+        lacked = self._recently_unknown(known_to, forgotten)
         self._settled |= {node.node_id for node in nodes if node.slots and _all_agree(node, nodes)} - lacked
         self._known_to |= known_to
         fresh = self._new | self._settled
@@ -78,21 +80,24 @@ class NewNodeTracker:
             for member, outcome in outcomes.items()
         }
 
-    def _lacked(self, known_to: Mapping[str, frozenset[str]], forgotten: Set[str]) -> Set[str]:
-        """Those that somebody didn't know a moment ago, or doesn't know now."""
-        # Who knew nobody is being introduced: whom it doesn't know yet it hasn't forgotten, nor anybody who is new.
-        self._alone |= {teller for teller, known in known_to.items() if not known}
+    def _recently_unknown(self, known_to: Mapping[str, frozenset[str]], forgotten: Set[str]) -> Set[str]:
+        """Return the IDs that some node does not know, or did not know within the last ping cycle."""
+        # A node that had no peers is still joining, so it has not forgotten the nodes that it lacks. Nor can any node
+        # have forgotten a new ID.
+        self._alone |= {reporter for reporter, known in known_to.items() if not known}
         old = known_to.keys() - self._new
-        unknown = _union(old - {teller} - known for teller, known in known_to.items() if teller not in self._alone)
+        unknown = _union(
+            old - {reporter} - known for reporter, known in known_to.items() if reporter not in self._alone
+        )
         now = time.monotonic()
-        self._lacked_at |= dict.fromkeys(forgotten | unknown, now)
-        return {node_id for node_id, at in self._lacked_at.items() if now - at < self._pings_take_s}
+        self._unknown_at |= dict.fromkeys(forgotten | unknown, now)
+        return {node_id for node_id, at in self._unknown_at.items() if now - at < self._pings_take_s}
 
 
 def _all_agree(owner: NodeView, nodes: Sequence[NodeView]) -> bool:
-    """Whether all others know a node as the owner of its slots."""
-    told = (other.peers.get(owner.node_id) for other in nodes if other is not owner)
-    return all(peer is not None and owner.slots.issubset(peer.slots) for peer in told)
+    """Return whether all other nodes know `owner` as the owner of its slots."""
+    entries = (other.peers.get(owner.node_id) for other in nodes if other is not owner)
+    return all(peer is not None and owner.slots.issubset(peer.slots) for peer in entries)
 
 
 def _union(ids: Iterable[Set[str]]) -> frozenset[str]:
@@ -100,22 +105,25 @@ def _union(ids: Iterable[Set[str]]) -> frozenset[str]:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Who a shard's primary is, or is to be: found by asking, never by ordinal, which only breaks ties.
+# Determination of each shard's primary from the observed state. Ordinals only break ties.
 
 CONSENT = "`allowDataLoss: true` for the instance: then empty servers take over."
 PING_PERIOD_S = 10.0
-"""How often a primary pings its replicas (`repl-ping-replica-period`)."""
+"""The default of `repl-ping-replica-period`: how often a primary pings its replicas."""
 
 
 @dataclass(frozen=True)
 class Shard:
-    """One shard as it stands.
+    """The state of one shard.
 
-    `nodes` are its members that answered. `primary` is the one that owns slots, or the one that is to get them; None
-    while that can't be said: then `waits_for` tells what decides it, or `problem` why nothing will. `heirs` are
-    replicas with a copy of a primary that is gone, and `without_vote` says that one of them is to take over without an
-    election, as a person declared for this case. `given_up` are the ids of lost owners that nobody can take over
-    from and whose slots may go to others.
+    Attributes:
+        nodes: The members that responded.
+        primary: The node that owns the shard's slots or is to get them, or None if that is undecided.
+        waits_for: The event that will decide the primary, for display.
+        problem: Why the primary cannot be decided without the user.
+        heirs: The failover candidates: replicas with a copy of a lost primary's data.
+        without_vote: A candidate is to take over without an election, as the user's `takeover` setting allows.
+        given_up: The IDs of lost owners that have no candidate and whose slots may be reassigned.
     """
 
     index: int
@@ -129,15 +137,15 @@ class Shard:
 
 
 def has_copy(node: NodeView) -> bool:
-    """Whether a replica has, or may have, data of its primary: it has been in sync since it started, or holds keys."""
+    """Return whether a replica may have its primary's data: it holds keys, or its link has been up since it started."""
     return node.keys > 0 or (node.link is not None and node.link.was_up)
 
 
 def asks_for_votes(k: ClusterState, node: NodeView) -> bool:
-    """Whether a replica wants to be elected by itself when its primary is lost.
+    """Return whether a replica starts an election by itself when its primary fails.
 
-    It doesn't where its data is too old to its server: it was without its primary for ten node timeouts and a little
-    more (`cluster-replica-validity-factor`), or hasn't been linked since it started.
+    It does not if its link has never been up since it started, or has been down for somewhat more than ten node
+    timeouts (`cluster-replica-validity-factor`).
     """
     if node.link is None:
         return True
@@ -146,16 +154,16 @@ def asks_for_votes(k: ClusterState, node: NodeView) -> bool:
 
 
 def owns_nothing(k: ClusterState, shard: Shard) -> bool:
-    """Whether a shard has no slots, nor is giving or taking any, and each slot's owner is known: nobody misses it.
+    """Return whether the shard has no slots and no migration, and every slot's owner is known.
 
-    So is one that is declared without slots, and one that has given all it had before it leaves.
+    That applies to a shard whose layout is empty and to a drained leaving shard.
     """
     busy = any(n.member in k.owned or n.migrating or n.importing or n.is_moving_slots for n in shard.nodes)
     return not busy and not k.held[shard.index] and not k.free
 
 
 def decide_shards(k: ClusterState) -> tuple[Shard, ...]:
-    """Every declared shard as it stands, in order, and after them those that are leaving and not empty yet."""
+    """Return the state of every desired shard in order, followed by the leaving shards that are still draining."""
     return tuple(_decide(k, shard) for shard in (*range(k.spec.shards), *k.draining))
 
 
@@ -163,90 +171,96 @@ def _decide(k: ClusterState, index: int) -> Shard:
     nodes = tuple(k.nodes[m] for m in k.spec.shard_members(index) if m in k.nodes)
     owners = [node for node in nodes if node.member in k.owned]
     lost = [k.ghost_of_id[node_id] for node_id, shard in k.shard_of_ghost.items() if shard == index]
-    ways = {ghost.node_id: _stands_in_the_way(k, index, nodes, ghost) for ghost in lost}
-    given_up = frozenset(node_id for node_id, undecided in ways.items() if undecided is None)
-    undecided = next((undecided for undecided in ways.values() if undecided is not None), None)
+    obstacles = {stale.node_id: _reassignment_obstacle(k, index, nodes, stale) for stale in lost}
+    given_up = frozenset(node_id for node_id, undecided in obstacles.items() if undecided is None)
+    undecided = next((undecided for undecided in obstacles.values() if undecided is not None), None)
     if owners:
         primary = max(owners, key=lambda n: (n.keys, len(k.owned[n.member]), -n.member.ordinal))
         return replace(undecided or Shard(index, nodes), primary=primary, given_up=given_up)
     if undecided is not None:
         return undecided
-    heirs = tuple(node for node in nodes if k.has_first_keys(node))
-    if heirs:
-        return _with_heirs(k, index, nodes, k.ghost_of_id[heirs[0].primary_id], heirs)
-    followers = _followers(k)
-    candidates = [node for node in nodes if node.role is Role.PRIMARY]
-    primary = max(candidates, key=lambda n: (n.keys, followers.get(n.node_id, 0), -n.member.ordinal), default=None)
+    importers = tuple(node for node in nodes if k.has_first_keys(node))
+    if importers:
+        return _with_candidates(k, index, nodes, k.ghost_of_id[importers[0].primary_id], importers)
+    replica_counts = _replica_counts(k)
+    primaries = [node for node in nodes if node.role is Role.PRIMARY]
+    primary = max(primaries, key=lambda n: (n.keys, replica_counts.get(n.node_id, 0), -n.member.ordinal), default=None)
     return Shard(index, nodes, primary, given_up=given_up)
 
 
-def _stands_in_the_way(k: ClusterState, index: int, nodes: tuple[NodeView, ...], ghost: StaleNode) -> Shard | None:
-    """Why the slots of a lost owner can't be given to another node now; None when they can."""
+def _reassignment_obstacle(k: ClusterState, index: int, nodes: tuple[NodeView, ...], ghost: StaleNode) -> Shard | None:
+    """Return the shard state that prevents reassigning a lost owner's slots, or None if they may be reassigned."""
     if ghost.kind is Kind.UNDECLARED:
         if ghost.seen_alive:
             return Shard(index, nodes, problem=_on_undeclared(k, ghost))
-        to_have_it_back = f"to have it back, declare {_undeclared(k, ghost)}"
-        return Shard(index, nodes, waits_for=f"the others notice that {ghost} is gone; {to_have_it_back}")
+        hint = f"to have it back, declare {_setting_to_restore(k, ghost)}"
+        return Shard(index, nodes, waits_for=f"the others notice that {ghost} is gone; {hint}")
     if ghost.kind is Kind.AWAY and ghost.seen_alive:
         return Shard(index, nodes, waits_for=f"{ghost} answers; the others reach it")
-    heirs = tuple(n for n in k.nodes.values() if n.primary_id == ghost.node_id and has_copy(n))
-    if heirs:
-        return _with_heirs(k, index, nodes, ghost, heirs)
-    waits_for = _may_still_come(k, ghost)
+    candidates = tuple(n for n in k.nodes.values() if n.primary_id == ghost.node_id and has_copy(n))
+    if candidates:
+        return _with_candidates(k, index, nodes, ghost, candidates)
+    waits_for = _possible_recovery(k, ghost)
     if waits_for:
         return Shard(index, nodes, waits_for=waits_for)
     return None if k.loss_accepted else Shard(index, nodes, problem=_data_gone(k, ghost))
 
 
-def _with_heirs(
+def _with_candidates(
     k: ClusterState, index: int, nodes: tuple[NodeView, ...], ghost: StaleNode, heirs: tuple[NodeView, ...]
 ) -> Shard:
-    """A shard whose owner is lost, and of whose data others have a copy."""
+    """Return the state of a shard whose primary is lost and that has failover candidates."""
     names = " or ".join(str(n.member) for n in heirs)
     after_s = k.spec.takeover_after_s
     if k.takeover_due:
-        # A better copy may be on a member that hasn't been silent for as long.
-        young = [m for m in k.spec.shard_members(index) if m in k.view.missing and not k.silent_for(m, after_s or 0)]
-        waits_for = f"{young[0]} comes back; it may have a better copy" if young else f"{names} takes over from {ghost}"
-        return Shard(index, nodes, waits_for=waits_for, heirs=heirs, without_vote=not young)
+        # A member that has not been missing for the full `takeover` time may have newer data.
+        recently_missing = [
+            m for m in k.spec.shard_members(index) if m in k.view.missing and not k.silent_for(m, after_s or 0)
+        ]
+        waits_for = (
+            f"{recently_missing[0]} comes back; it may have a better copy"
+            if recently_missing
+            else f"{names} takes over from {ghost}"
+        )
+        return Shard(index, nodes, waits_for=waits_for, heirs=heirs, without_vote=not recently_missing)
     if not k.majority_possible:
         return Shard(index, nodes, problem=_no_majority(k, ghost), heirs=heirs)
     if k.majority_heard:
         away = any(member in k.view.missing for member in k.spec.shard_members(index))
-        if not away or any(asks_for_votes(k, heir) for heir in heirs):
+        if not away or any(asks_for_votes(k, candidate) for candidate in heirs):
             return Shard(index, nodes, waits_for=f"{names} takes over from {ghost}", heirs=heirs)
-        # A better copy may be away, so that nobody has it elected without a person's word.
+        # A missing member may have newer data, so a forced failover requires the user's `takeover` setting.
         too_old = f"{names} was without it for too long to ask for votes"
-        waits_for = f"{ghost} comes back; {too_old}; {_way_out(after_s)}"
+        waits_for = f"{ghost} comes back; {too_old}; {_takeover_hint(after_s)}"
         return Shard(index, nodes, waits_for=waits_for, heirs=heirs)
     elected = f"a majority of the primaries comes back and elects {names} in the place of {ghost}"
-    waits_for = f"{elected}; {_way_out(after_s, ' without one')}"
+    waits_for = f"{elected}; {_takeover_hint(after_s, ' without one')}"
     return Shard(index, nodes, waits_for=waits_for, heirs=heirs)
 
 
-def _way_out(after_s: float | None, without: str = "") -> str:
-    """What a person's word does for a replica that nobody elects."""
+def _takeover_hint(after_s: float | None, without: str = "") -> str:
+    """Describe how the `takeover` setting applies to a replica that cannot be elected."""
     if after_s is None:
         return f"to have it take over{without}, declare `takeover: {{afterSeconds: …}}`"
     return f"after {after_s:g} s it takes over{without}, as declared"
 
 
-def _may_still_come(k: ClusterState, ghost: StaleNode) -> str:
-    """What may still bring back a lost owner, or a copy of it; "" when nothing can."""
+def _possible_recovery(k: ClusterState, ghost: StaleNode) -> str:
+    """Describe what may still bring back a lost owner or a copy of its data, or return "" if nothing can."""
     if ghost.kind is Kind.AWAY:
         return f"{ghost} comes back; no copy of its data answers"
-    away = [g for g in k.ghosts if g.kind is Kind.AWAY and _follows(g, ghost)]
+    away = [g for g in k.ghosts if g.kind is Kind.AWAY and _replicates(g, ghost)]
     if away:
         return f"{away[0]} comes back; it may have the only copy of the data of {ghost}"
-    # It is remembered under the name of a member that has another id now. Until the others miss it too, it may live.
+    # The member with its name has a new ID, but the old node may be alive until its peers detect a failure.
     return f"the others notice that {ghost} is gone" if ghost.seen_alive else ""
 
 
-def _follows(replica: StaleNode, primary: StaleNode) -> bool:
+def _replicates(replica: StaleNode, primary: StaleNode) -> bool:
     return any(peer.primary_id == primary.node_id for peer in replica.told_by.values())
 
 
-def _followers(k: ClusterState) -> Mapping[str, int]:
+def _replica_counts(k: ClusterState) -> Mapping[str, int]:
     counts: dict[str, int] = {}
     for node in k.nodes.values():
         if node.primary_id:
@@ -261,8 +275,8 @@ def _on_undeclared(k: ClusterState, ghost: StaleNode) -> Blocked:
     )
 
 
-def _undeclared(k: ClusterState, ghost: StaleNode) -> str:
-    """What would have to be declared for a lost owner to come back with its volume; "" where it is declared."""
+def _setting_to_restore(k: ClusterState, ghost: StaleNode) -> str:
+    """Return the setting that would bring back a lost owner with its PVC, or "" if it is already in the spec."""
     member = ghost.member
     if member is None or member in k.spec.everybody:
         return ""
@@ -280,16 +294,16 @@ def _no_majority(k: ClusterState, ghost: StaleNode) -> Blocked:
 
 
 def way_back(k: ClusterState) -> str:
-    """What a person can do beside consenting where the data of slots is gone: without volumes nothing."""
+    """Return the start of the remedy for lost data, which `CONSENT` completes. Only PVCs allow recovery."""
     return "Bring a Pod of the shard back with its volume, or set" if k.spec.persistent else "Set"
 
 
 def _data_gone(k: ClusterState, ghost: StaleNode) -> Blocked:
-    shard, undeclared = k.shard_of_ghost[ghost.node_id], _undeclared(k, ghost)
+    shard, undeclared = k.shard_of_ghost[ghost.node_id], _setting_to_restore(k, ghost)
     where = "" if undeclared else f"shard {shard}: "
-    again = f"Declare {undeclared} again, to have it back with its volume, or set" if undeclared else way_back(k)
+    remedy = f"Declare {undeclared} again, to have it back with its volume, or set" if undeclared else way_back(k)
     return Blocked(
         f"{where}{ghost} is gone and so is every copy of its data; slots {k.lost[ghost.node_id]} have no owner",
-        f"{again} {CONSENT}",
+        f"{remedy} {CONSENT}",
         k.spec.shard_members(shard),
     )
