@@ -18,28 +18,28 @@ from valkeyctl.operations.session import api_of
 from valkeyctl.operations.teardown import REMEMBERED_ANNOTATION
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Which Kubernetes it is: what an instance is made of takes a certain age of it.
+# The Kubernetes version.
 
-#: The first in which an init container may go on running beside the others, as the agent does, without a feature gate.
+#: The first version that enables native sidecar containers by default. The agent runs as one.
 OLDEST = (1, 29)
 
-_NUMBERS = re.compile(r"v?(\d+)\.(\d+)")
+_VERSION_PATTERN = re.compile(r"v?(\d+)\.(\d+)")
 
 
-class KubernetesTooOld(KubeError):  # noqa: N818 - reads as what happened
-    """This Kubernetes has not what an instance needs."""
+class KubernetesTooOld(KubeError):  # noqa: N818 - named after the event
+    """The Kubernetes cluster is older than the oldest supported version."""
 
 
 def refuse_too_old(api: Api) -> None:
-    """Raises KubernetesTooOld where the API server says that it is older than `OLDEST`.
+    """Raise KubernetesTooOld if the API server reports a version older than `OLDEST`.
 
-    One that doesn't say, or doesn't want to, is not refused: most likely it is a new one behind a proxy.
+    A server that does not report its version is accepted, because it is most likely a recent one behind a proxy.
     """
     try:
-        told = api.get("/version")
+        version_info = api.get("/version")
     except ApiError:
         return
-    version = numbers_of(told)
+    version = numbers_of(version_info)
     if version is not None and version < OLDEST:
         raise KubernetesTooOld(
             f"this Kubernetes is {_text(version)}, and an instance needs {_text(OLDEST)} or newer: older ones don't "
@@ -50,10 +50,10 @@ def refuse_too_old(api: Api) -> None:
 
 
 def numbers_of(told: Mapping[str, Any]) -> tuple[int, int] | None:
-    """Major and minor version in the answer to `/version`; None where it tells none."""
+    """Return (major, minor) from a `/version` response, or None if it contains no version."""
     for text in (str(told.get("gitVersion") or ""), f"{told.get('major')}.{told.get('minor')}"):
-        if found := _NUMBERS.match(text):
-            return int(found[1]), int(found[2])
+        if match := _VERSION_PATTERN.match(text):
+            return int(match[1]), int(match[2])
     return None
 
 
@@ -62,54 +62,53 @@ def _text(version: tuple[int, int]) -> str:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What an instance can't become in place: a cluster is no dataset, and no dataset a cluster.
+# Topology changes. A cluster and a replication group cannot be converted into each other in place.
 
 
 def refuse_another_kind(
     place: Place, architecture: str, owners: Collection[str], claims: Collection[Wanted] = ()
 ) -> None:
-    """Refuses `architecture` where the instance is there already, and of another kind; and where it isn't, but has left
-    its data on volumes. Errors: ChangeRefused; those of the API.
+    """Refuse a change between cluster and replication, for a running instance or for its retained PVCs.
 
-    `claims`: those that are declared. `replica` and `failover` become each other: their data and their objects are the
-    same.
+    `claims` are the desired PVCs. Changes between `replica` and `failover` are allowed, because both use the same data
+    and objects. Raises ChangeRefused or KubeError.
     """
     api = api_of(place)
     status = read_status(api, place.namespace, place.instance)
     if status is not None and not status.destroying:
-        known = api.find(path_of("v1", "configmaps", place.namespace, declared_name(place.instance)))
-        before = declared_architecture(known) if _owner(known) in owners else ""
-        if _differ(before, architecture):
+        config_map = api.find(path_of("v1", "configmaps", place.namespace, declared_name(place.instance)))
+        before = declared_architecture(config_map) if _owner(config_map) in owners else ""
+        if _is_incompatible(before, architecture):
             raise ChangeRefused(
-                f"{place.instance} is a {before} instance, and {architecture} is declared: {_why(before)}",
+                f"{place.instance} is a {before} instance, and {architecture} is declared: {_reason(before)}",
                 where="architecture",
                 remedy=f"Put `architecture: {before}` back. To change it, declare a new instance of the architecture "
                 f"{architecture} beside it, copy the data, lead the applications there, and take {place.instance} out "
                 "then.",
             )
         return
-    left = {
-        one.name: str((item["metadata"].get("labels") or {}).get(COMPONENT_LABEL) or "")
-        for one, item in find(api, place.namespace, claims).items()
+    retained = {
+        claim.name: str((item["metadata"].get("labels") or {}).get(COMPONENT_LABEL) or "")
+        for claim, item in find(api, place.namespace, claims).items()
         if status is not None or REMEMBERED_ANNOTATION in (item["metadata"].get("annotations") or {})
     }
-    others = sorted(name for name, before in left.items() if _differ(before, architecture))
-    if others:
-        before = left[others[0]]
+    incompatible = sorted(name for name, before in retained.items() if _is_incompatible(before, architecture))
+    if incompatible:
+        before = retained[incompatible[0]]
         raise ChangeRefused(
             f"the volumes that stayed when {place.instance} was destroyed are of a {before} instance, and "
-            f"{architecture} is declared: {_why(before)}",
+            f"{architecture} is declared: {_reason(before)}",
             where="architecture",
             remedy=f"Put `architecture: {before}` back, or give the new instance another name. If nothing on the "
-            f"volumes is wanted, run `kubectl -n {place.namespace} delete pvc {' '.join(others)}`.",
+            f"volumes is wanted, run `kubectl -n {place.namespace} delete pvc {' '.join(incompatible)}`.",
         )
 
 
-def _differ(before: str, architecture: str) -> bool:
+def _is_incompatible(before: str, architecture: str) -> bool:
     return bool(before) and (before == CLUSTER) != (architecture == CLUSTER)
 
 
-def _why(before: str) -> str:
+def _reason(before: str) -> str:
     if before == CLUSTER:
         return "its keys are spread over shards by slots, which one dataset hasn't"
     return (

@@ -14,12 +14,12 @@ from valkeyctl.operations.props import Props, is_unknown, layout_of
 if TYPE_CHECKING:
     from valkeyctl.kube.status import InstanceStatus
 
-# What `check` decides before anything is written: a cluster's planned layout, and what this version cannot do.
+# These functions run in `check`, before any write. They use only the old inputs, the new inputs and the last status.
 #
-# Pure: the old inputs, the new ones, and what the status ConfigMap last told. Whatever an instance as it stands doesn't
-# allow is refused by its first resource, `Preflight`: once that has passed, others are written.
+# Every refusal that depends on the existing instance comes from `Preflight`, its first resource, because Pulumi writes
+# the other resources as soon as that one has passed.
 
-#: What a change of is an update that has something to do.
+#: The inputs whose change requires an update.
 DECLARED_KEYS = (
     "owner",
     "namespace",
@@ -49,20 +49,20 @@ DECLARED_KEYS = (
     "transport",
 )
 
-_ANEW = "Put it back as it was. To change it, make a new instance and copy the data."
+_RECREATE_REMEDY = "Put it back as it was. To change it, make a new instance and copy the data."
 
-#: Of these, those whose change moves roles or replaces Pods: a preview looks at Valkey to tell which.
+#: The inputs whose change causes switchovers or Pod replacements. A preview queries the servers to list those.
 ROLLING_KEYS = ("workload_revision", "primary_ordinals", "spread_primaries", "prefer_ordinal_zero")
 
 
-class ChangeRefused(ValkeyctlError):  # noqa: N818 - reads as what happened
-    """The program declares a change that this version cannot carry out safely."""
+class ChangeRefused(ValkeyctlError):  # noqa: N818 - named after the event
+    """The program requests a change that cannot be applied safely."""
 
 
 def planned_inputs(olds: Props, news: Props, live: InstanceStatus | None) -> dict[str, Any]:
-    """The new inputs with their planned `layout`, `{"s0": "0-5460"}`; unknown shards leave it unknown.
+    """Return the new inputs with the planned `layout`, such as `{"s0": "0-5460"}`. Raises InvalidSlots.
 
-    Errors: InvalidSlots.
+    The inputs are returned unchanged while `shards` or `slots` is unknown.
     """
     inputs = dict(news)
     if is_unknown(news.get("shards")) or is_unknown(news.get("slots")):
@@ -81,10 +81,10 @@ def planned_inputs(olds: Props, news: Props, live: InstanceStatus | None) -> dic
 
 
 def standing(olds: Props, live: InstanceStatus | None) -> Layout | None:
-    """The layout that the instance has now, as far as anybody knows; None where it is new.
+    """Return the instance's current layout, or None if the instance is new or its layout is incomplete.
 
-    Old inputs come first: they are what the last `up` that succeeded declared. Without them (a first `up`, a lost
-    state) the status tells, once all slots are assigned.
+    The old inputs take precedence, because they come from the last successful update. Without them, as after a failed
+    first update or a lost state, the layout comes from the status.
     """
     if olds.get("layout") and not is_unknown(olds.get("layout")):
         return layout_of(olds["layout"])
@@ -92,54 +92,54 @@ def standing(olds: Props, live: InstanceStatus | None) -> Layout | None:
         try:
             return layout_of(live.layout)
         except InvalidSlots:
-            return None  # Slots are missing at the moment; who has the rest is found out by looking.
+            return None  # Some slots are unassigned. The update finds the owners of the rest by observation.
     return None
 
 
 def refuse_unsafe(olds: Props, news: Props, live: InstanceStatus | None, *, runs: bool = True) -> None:
-    """Refuses what can't be done safely to an instance as it stands: inputs of `Preflight`, all of them known.
+    """Refuse changes that are unsafe for the existing instance. Raises ChangeRefused or InvalidSlots.
 
-    `runs`: it has Pods that run, and may hold data. Errors: ChangeRefused, InvalidSlots.
+    `olds` and `news` are fully known inputs of `Preflight`. `runs` is whether Pods are running, and so may hold data.
     """
-    before = _as_it_stands(olds, live)
-    # Beside a pause no Pod is replaced: servers save what they hold when they stop, and load it when they come back.
-    # A first `up` that failed binds nobody. What runs all the same, the roll takes no Pod from without consent.
-    rests = before.get("paused") or news.get("paused")
-    if runs and not rests and (live is None or live.formed):
+    before = _effective_olds(olds, live)
+    # A pause replaces no running Pod: servers save their data when they stop and load it when they resume. An instance
+    # that was never Ready is exempt too; its rollout still needs `allowDataLoss` to discard a copy.
+    involves_pause = before.get("paused") or news.get("paused")
+    if runs and not involves_pause and (live is None or live.formed):
         _refuse_lost_copies(olds, news)
-    _refuse_change_of_shape(before, news, live)
+    _refuse_resize_around_pause(before, news, live)
     if before.get("paused"):
-        _refuse_unread_log(olds, news)
+        _refuse_discarding_aof(olds, news)
     if news.get("paused") and not before.get("paused"):
-        _refuse_first_log(olds, news)
+        _refuse_enabling_aof(olds, news)
 
 
 def refuse_fewer_shards(shards: int, kept: Mapping[str, str]) -> None:
-    """Refuses a new cluster that finds volumes of more shards with slots than are declared. Errors: ChangeRefused.
+    """Raise ChangeRefused if a recreated cluster has fewer shards than held slots on its retained PVCs.
 
-    `kept`: the slots of each shard when the instance was destroyed, empty where no volume remembers any. What a shard
-    without servers has can't be moved, and nobody else would serve it.
+    `kept` has the slots of each shard at the time of deletion, or is empty if no PVC records them. The slots of a shard
+    without servers could be neither migrated nor served.
     """
-    left = {int(name.removeprefix("s")): slots for name, slots in kept.items() if slots}
-    had = 1 + max(left, default=-1)
-    if had <= shards:
+    slots_by_shard = {int(name.removeprefix("s")): slots for name, slots in kept.items() if slots}
+    old = 1 + max(slots_by_shard, default=-1)
+    if old <= shards:
         return
-    behind = ", ".join(f"{slots} of shard {shard}" for shard, slots in sorted(left.items()) if shard >= shards)
+    lost = ", ".join(f"{slots} of shard {shard}" for shard, slots in sorted(slots_by_shard.items()) if shard >= shards)
     raise ChangeRefused(
-        f"the volumes that stayed when the instance was destroyed are of {had} shards, and {shards} are declared: the "
-        f"slots {behind} would be lost with their keys",
+        f"the volumes that stayed when the instance was destroyed are of {old} shards, and {shards} are declared: the "
+        f"slots {lost} would be lost with their keys",
         where="shards",
-        remedy=f"Declare `shards: {had}`. The `pulumi up` after that may have fewer: it moves the slots first. To "
+        remedy=f"Declare `shards: {old}`. The `pulumi up` after that may have fewer: it moves the slots first. To "
         "begin with nothing, delete the volume claims.",
     )
 
 
 def _refuse_lost_copies(olds: Props, news: Props) -> None:
-    """Refuses to replace Pods that have the only copy of their shard's data, in memory, unless a person consents."""
+    """Refuse to replace Pods that hold the only copy of their data in memory, unless `allowDataLoss` is set."""
     before, after = olds.get("workload_revision"), news.get("workload_revision")
-    # Servers that are to write to their volumes only from now on may not have begun when they are replaced.
-    written = news.get("persistent") and olds.get("persistent", True)
-    if not before or before == after or written or news.get("allow_data_loss") or news.get("replicas"):
+    # Persistence that this update enables does not count: a server may be replaced before it has written anything.
+    persisted = news.get("persistent") and olds.get("persistent", True)
+    if not before or before == after or persisted or news.get("allow_data_loss") or news.get("replicas"):
         return
     raise ChangeRefused(
         "the change replaces all Pods, and without replicas, and with nothing written to volumes, each has the only "
@@ -149,8 +149,8 @@ def _refuse_lost_copies(olds: Props, news: Props) -> None:
     )
 
 
-def _as_it_stands(olds: Props, live: InstanceStatus | None) -> Props:
-    """The old inputs, with what the status knows better: they may be those of an `up` that didn't come to its end."""
+def _effective_olds(olds: Props, live: InstanceStatus | None) -> Props:
+    """Return the old inputs as corrected by the status. The inputs may stem from an update that did not finish."""
     if live is None or live.destroying or live.declared is None:
         return olds
     declared = live.declared
@@ -163,37 +163,35 @@ def _as_it_stands(olds: Props, live: InstanceStatus | None) -> Props:
     }
 
 
-def _refuse_change_of_shape(before: Props, news: Props, live: InstanceStatus | None) -> None:
-    """Refuses what takes running servers while an instance is paused, and in the `up` that pauses or resumes it.
+def _refuse_resize_around_pause(before: Props, news: Props, live: InstanceStatus | None) -> None:
+    """Refuse changes that need running servers while an instance is paused, is being paused, or is being resumed.
 
-    Slots and keys can't be moved then, nor copies taken; and were the servers' version to change, all of them would
-    start with the other one at once, and none could be gone back to. All else takes effect when the Pods come back.
+    Slots cannot migrate and replicas cannot synchronize then. A version change would start all servers on the new
+    version at once, with no way back. All other changes take effect when the Pods resume.
     """
     if not before or not (before.get("paused") or news.get("paused")):
         return
-    change = next(_changes_of_shape(before, news, live), None)
+    change = next(_structural_changes(before, news, live), None)
     if change is None:
         return
-    where, how = change
-    rested, rests = bool(before.get("paused")), bool(news.get("paused"))
+    where, description = change
+    was_paused, is_paused = bool(before.get("paused")), bool(news.get("paused"))
     when = (
         "while the instance is paused"
-        if rested and rests
-        else "with the `up` that " + ("pauses the instance" if rests else "ends the pause")
+        if was_paused and is_paused
+        else "with the `up` that " + ("pauses the instance" if is_paused else "ends the pause")
     )
     raise ChangeRefused(
-        f"{how} {when}: that takes servers that run",
+        f"{description} {when}: that takes servers that run",
         where=where,
         remedy="Unpause it first: put this back, declare `paused: false`, and change it when that `pulumi up` is over."
-        if rested
+        if was_paused
         else "Change it first, and pause with the `pulumi up` after that.",
     )
 
 
-def _refuse_first_log(olds: Props, news: Props) -> None:
-    """Refuses to switch `appendonly` on in the `up` that pauses an instance: its servers would be stopped as if that
-    file had all they hold, and none of them has one.
-    """
+def _refuse_enabling_aof(olds: Props, news: Props) -> None:
+    """Refuse to enable `appendonly` in the update that pauses. The servers would stop before they have an AOF."""
     before, after = ((props.get("settings") or {}).get("appendonly") for props in (olds, news))
     if (before, after) == ("no", "yes"):
         raise ChangeRefused(
@@ -204,12 +202,10 @@ def _refuse_first_log(olds: Props, news: Props) -> None:
         )
 
 
-def _refuse_unread_log(olds: Props, news: Props) -> None:
-    """Refuses to have a paused instance keep nothing any more: its servers stopped with all they held in the file of
-    `appendonly`, and one that keeps nothing begins empty beside such a file.
-    """
-    logged = (olds.get("settings") or {}).get("appendonly") == "yes"
-    if logged and news.get("persistent") is False and not news.get("allow_data_loss"):
+def _refuse_discarding_aof(olds: Props, news: Props) -> None:
+    """Refuse to disable persistence while paused: the data is only in the AOFs, and the servers would start empty."""
+    has_aof = (olds.get("settings") or {}).get("appendonly") == "yes"
+    if has_aof and news.get("persistent") is False and not news.get("allow_data_loss"):
         raise ChangeRefused(
             "the instance is paused, and all its data is in append-only files, which its servers would not read: "
             "neither `appendonly` nor `save` would be on",
@@ -219,15 +215,15 @@ def _refuse_unread_log(olds: Props, news: Props) -> None:
         )
 
 
-def _changes_of_shape(before: Props, news: Props, live: InstanceStatus | None) -> Iterator[tuple[str, str]]:
-    """What has changed of what there is of servers, of slots, and of the line of the version: path, and in words."""
+def _structural_changes(before: Props, news: Props, live: InstanceStatus | None) -> Iterator[tuple[str, str]]:
+    """Yield (config path, description) for each change of topology, shards, replicas, layout or minor version."""
     for key, after in (
         ("architecture", news.get("architecture") or CLUSTER),
         ("shards", news.get("shards")),
         ("replicas", news.get("replicas")),
     ):
         if None not in (before.get(key), after) and before[key] != after:
-            yield key, f"`{key}` changes from {_word(before[key])} to {_word(after)}"
+            yield key, f"`{key}` changes from {_format_value(before[key])} to {_format_value(after)}"
     layout = standing({}, live)
     if (
         layout is not None
@@ -235,21 +231,21 @@ def _changes_of_shape(before: Props, news: Props, live: InstanceStatus | None) -
         and planned_inputs({}, news, live)["layout"] != describe_layout(layout)
     ):
         yield "slots", "slots change their shards"
-    lines = [numbers_of(str(props.get("version") or "")) for props in (before, news)]
-    if None not in lines and lines[0] != lines[1]:
+    versions = [numbers_of(str(props.get("version") or "")) for props in (before, news)]
+    if None not in versions and versions[0] != versions[1]:
         yield "version", f"the version changes from {before['version']} to {news['version']}"
 
 
-def _word(value: object) -> str:
-    """A number as people write it: those of Pulumi are floats."""
+def _format_value(value: object) -> str:
+    """Format a value for a message. Pulumi passes integers as floats."""
     return str(int(value)) if isinstance(value, float) else str(value)
 
 
 def refuse_move(olds: Props, news: Props) -> None:
-    """Refuses another namespace or name for an instance that is there: nothing moves, an empty one would replace it.
+    """Raise ChangeRefused if an existing instance's namespace or name changes: an empty one would replace it.
 
-    It has another name where a program renames its component with an alias. Without one, as in a stack config, Pulumi
-    knows nothing of the former one here. Errors: ChangeRefused.
+    The name changes when a program renames the component with an alias. Without an alias, as with a rename in the stack
+    config, Pulumi passes no old inputs and this check does not apply.
     """
     before, after = olds.get("namespace"), news.get("namespace")
     if _differ(before, after):
@@ -276,13 +272,13 @@ def _differ(before: object, after: object) -> bool:
 
 
 def refuse_storage_change(olds: Props, news: Props) -> None:
-    """Refuses what a StatefulSet and its claims can't follow: storage that comes, goes, shrinks or changes its class.
+    """Raise ChangeRefused if storage is added, removed, shrunk or given another StorageClass. It may only grow.
 
-    `storage` is None, or `{"size": "1Gi", "bytes": 1073741824, "storageClassName": …}`. Size may grow, in place.
-    `sentinel_storage` is the same of the instance's own Sentinels, False where they have none, and None where there are
-    no such Sentinels. `olds` are empty where there is no instance yet. Errors: ChangeRefused.
+    The `storage` input is None or `{"size": "1Gi", "bytes": 1073741824, "storageClassName": ...}`. `sentinel_storage`
+    has the same form for the instance's own Sentinels; it is False if they have no storage, and None if there are no
+    such Sentinels. `olds` is empty for a new instance.
     """
-    # Pulumi keeps no key whose value is None: an instance without storage has none in its state.
+    # Pulumi drops keys whose value is None, so a missing `storage` key does not indicate a new instance.
     if not olds:
         return
     refuse_other_storage(olds.get("storage"), news.get("storage"), "persistence", "its servers")
@@ -292,13 +288,13 @@ def refuse_storage_change(olds: Props, news: Props) -> None:
 
 
 def refuse_other_storage(before: Any, after: Any, where: str, whose: str) -> None:
-    """The same of servers or Sentinels, `whose` the storage is and `where` it is declared. Errors: ChangeRefused."""
+    """Apply `refuse_storage_change` to one storage value. `where` is its config path; `whose` names its users."""
     if is_unknown(before) or is_unknown(after):
         return
     if (before is None) != (after is None):
         loss = f"an instance with storage is declared without: {whose} would start again without their data"
-        late = f"{whose} were made without volumes, and can't be given any later"
-        raise ChangeRefused(loss if after is None else late, where=where, remedy=_ANEW)
+        addition = f"{whose} were made without volumes, and can't be given any later"
+        raise ChangeRefused(loss if after is None else addition, where=where, remedy=_RECREATE_REMEDY)
     if before is None or after is None:
         return
     if int(after["bytes"]) < int(before["bytes"]):
@@ -312,12 +308,12 @@ def refuse_other_storage(before: Any, after: Any, where: str, whose: str) -> Non
             f"the class {after.get('storageClassName') or 'by default'} is declared where the volumes are of the class "
             f"{before.get('storageClassName') or 'by default'}, which is fixed at creation",
             where=f"{where}.storageClassName",
-            remedy=_ANEW,
+            remedy=_RECREATE_REMEDY,
         )
 
 
 def owners(olds: Props, news: Props, limit: int = 8) -> list[str]:
-    """The owner declared now and those before it, newest first: a stack that was renamed still owns its objects."""
+    """Return the current owner and up to `limit` former ones, so that a renamed stack still owns its objects."""
     former: Mapping[str, None] = dict.fromkeys(
         str(owner)
         for owner in (
