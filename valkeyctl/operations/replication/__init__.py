@@ -1,1 +1,1 @@
-"""What `pulumi up` does to a replication group (the `replica` and `failover` topologies)."""
+"""The operations that `pulumi up` performs on a replication group (the `replica` and `failover` topologies)."""

@@ -42,7 +42,7 @@ from valkeyctl.operations.rollout_plan import states
 from valkeyctl.operations.session import api_of
 
 # ----------------------------------------------------------------------------------------------------------------------
-# A short look at a dataset, for `diff` and `read`: bounded, and never an exception for what cannot be reached.
+# Observation for `diff` and `read`. An unreachable replication group is a result, not an exception.
 
 
 def look(
@@ -52,16 +52,22 @@ def look(
     revision: str = "",
     timeout_s: float = ANSWER_TIMEOUT_S,
 ) -> Observation:
-    """Asks every member and every Sentinel once. `formed` as for `run`; `revision`: the Pods' template that is
-    declared; `timeout_s`: how long an answer is waited for.
+    """Query every member and Sentinel once, and compare them with the desired state. Read-only.
+
+    A failed request yields an Unreachable observation instead of an error.
+
+    Args:
+        formed: Whether Pulumi's state records that the instance has been Ready.
+        revision: The revision of the desired Pod template.
+        timeout_s: Seconds to wait for a reply.
     """
     place = declaration.place
     try:
         status = read_status(api_of(place), place.namespace, place.instance)
         formed = formed or bool(status and status.formed)
-        told = is_told(api_of(place), declaration, formed=formed)
-        session = _open(declaration, formed=formed, empty=bool(status and status.empty))
-        seen = look_at(
+        published = is_told(api_of(place), declaration, formed=formed)
+        session = _open_session_for_diff(declaration, formed=formed, empty=bool(status and status.empty))
+        observed = look_at(
             session.spec,
             session.directory,
             session.dialer,
@@ -74,22 +80,27 @@ def look(
     except ValkeyctlError as error:
         return Observation(right=False, problem=str(error), outputs=unreachable(str(error)))
     pods = states(facts, revision=revision)
-    wish = _wish(declaration, seen, status)
-    rolling = forecast(replace(seen.spec, primary=wish), seen.view, pods)
-    todo = (*lines_of(seen.plan), *lines_of(seen.plan_of_sentinels))
-    misled = any(one.type == "EndpointsRight" and one.reason == "NotAsSeen" for one in seen.report.conditions)
+    final_primary = _final_primary(declaration, observed, status)
+    rolling = forecast(replace(observed.spec, primary=final_primary), observed.view, pods)
+    todo = (*lines_of(observed.plan), *lines_of(observed.plan_of_sentinels))
+    wrong_endpoints = any(
+        condition.type == "EndpointsRight" and condition.reason == "NotAsSeen"
+        for condition in observed.report.conditions
+    )
     return Observation(
-        right=not (todo or rolling or misled) and not any(pod.outdated for pod in pods.values()),
-        todo=(*todo, *((PlanLine("lead the Services to the right members"),) if misled else ())),
-        told_to_agents=told,
+        right=not (todo or rolling or wrong_endpoints) and not any(pod.outdated for pod in pods.values()),
+        todo=(*todo, *((PlanLine("lead the Services to the right members"),) if wrong_endpoints else ())),
+        told_to_agents=published,
         rolling=rolling,
-        at_stake=what_is_at_stake(lambda consent: plan(replace(seen.spec, accept_data_loss=consent), seen.view)),
-        outputs=outputs_of(declaration, seen.report, (*seen.report.conditions, *pod_conditions(facts))),
+        at_stake=what_is_at_stake(
+            lambda consent: plan(replace(observed.spec, accept_data_loss=consent), observed.view)
+        ),
+        outputs=outputs_of(declaration, observed.report, (*observed.report.conditions, *pod_conditions(facts))),
     )
 
 
-def _open(declaration: DatasetDeclaration, *, formed: bool, empty: bool) -> DatasetSession:
-    """The ways to the Pods; without Sentinels where the same `up` makes the first ones, with their Secret."""
+def _open_session_for_diff(declaration: DatasetDeclaration, *, formed: bool, empty: bool) -> DatasetSession:
+    """Open a session. Omit the Sentinels if their Secret is missing, because this update may be creating them."""
     try:
         return open_session(declaration, formed=formed, empty=empty)
     except SecretMissing:
@@ -99,39 +110,41 @@ def _open(declaration: DatasetDeclaration, *, formed: bool, empty: bool) -> Data
 
 
 def is_told(api: Api, declaration: DatasetDeclaration, *, formed: bool) -> bool:
-    """Whether the agents have been told this declaration. Errors: those of the API."""
+    """Return whether the state published to the agents matches `declaration`. Raises KubeError."""
     place = declaration.place
     try:
-        told = read_declared_dataset(api, place.namespace, place.instance)
+        published = read_declared_dataset(api, place.namespace, place.instance)
     except DeclaredUnreadable:
         return False
-    return told == for_agents(declaration, formed=formed)
+    return published == for_agents(declaration, formed=formed)
 
 
-def _wish(declaration: DatasetDeclaration, seen: ReplicationObservation, status: InstanceStatus | None) -> int | None:
-    """The ordinal that is to have the role when the next `up` has ended; None where it stays wherever it is."""
-    asked = declaration.handover
-    if declaration.primary is not None or asked is None:
+def _final_primary(
+    declaration: DatasetDeclaration, seen: ReplicationObservation, status: InstanceStatus | None
+) -> int | None:
+    """Return the ordinal that the next update will make primary, or None if it leaves the primary where it is."""
+    switchover = declaration.handover
+    if declaration.primary is not None or switchover is None:
         return declaration.primary
-    if status is None or not status.finished or status.handed_over == asked.token:
+    if status is None or not status.finished or status.handed_over == switchover.token:
         return None
-    if asked.to is not None:
-        return asked.to
-    k = ReplicationState(seen.spec, seen.view)
-    primary = decide_primary(k).primary
-    heir: Member | None = heir_of(k, primary) if primary is not None else None
-    return None if heir is None else heir.ordinal
+    if switchover.to is not None:
+        return switchover.to
+    state = ReplicationState(seen.spec, seen.view)
+    primary = decide_primary(state).primary
+    candidate: Member | None = heir_of(state, primary) if primary is not None else None
+    return None if candidate is None else candidate.ordinal
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# A dataset as it stands, whatever is declared now: for what has to be known, or done, before anything is written.
+# The replication group as it currently exists, regardless of the desired state. Used by steps that precede any write.
 
 MEMBER_TIMEOUT_S = 2.0
 
 
 @dataclass(frozen=True)
 class LiveGroup:
-    """What there is, and the ways to it. `spec`: as many members as the StatefulSet asks for."""
+    """An existing replication group, with the clients that reach it. `spec` has the StatefulSet's current size."""
 
     api: Api
     place: Place
@@ -145,16 +158,16 @@ class LiveGroup:
 
     @property
     def endpoints(self) -> Mapping[Member, Endpoint]:
-        """Where the members are now. Errors: those of the API."""
+        """Return the members' current endpoints. Raises KubeError."""
         return self.directory()
 
     @property
     def recorded(self) -> int | None:
-        """Who was the primary last, as the status tells."""
+        """Return the ordinal of the last primary according to the status, if it has one."""
         return recorded_primary(self.status)
 
     def look(self) -> ReplicationObservation:
-        """What everybody says of itself. Errors: those of the API."""
+        """Observe the servers and any Sentinels. Raises KubeError."""
         return look_at(
             self.spec,
             self.directory,
@@ -166,7 +179,7 @@ class LiveGroup:
         )
 
     def authority(self, stack: ExitStack) -> FailoverMode:
-        """Who decides which member is the primary. Its connections are closed with the stack."""
+        """Return the group's current failover mode. Its connections close with `stack`."""
         return authority_of(
             self.directory,
             self.place,
@@ -180,34 +193,34 @@ class LiveGroup:
 
 
 def standing(place: Place, *, port: int, credentials: Reference, patience_s: float = 0.0) -> LiveGroup | None:
-    """The dataset as it stands; None where it has no StatefulSet, or none that asks for Pods.
+    """Return the existing replication group, or None if its StatefulSet is missing or scaled to zero.
 
-    Errors: those of the API, SecretMissing, StatusNotBelieved.
+    Raises SecretMissing, StatusNotBelieved or another KubeError.
     """
     api = api_of(place, patience_s=patience_s)
     directory = Directory(api, place.namespace, place.instance, port)
-    # Somebody may have scaled it to more Pods than an instance can have.
+    # The StatefulSet may have been scaled by hand beyond the supported number of replicas.
     size = min(1 + MAX_REPLICAS, next(iter(sizes_of(place, directory)), 0))
     if size == 0:
         return None
-    known = read_credentials(api, place.namespace, credentials, instance=place.instance)
+    resolved = read_credentials(api, place.namespace, credentials, instance=place.instance)
     status = read_status(api, place.namespace, place.instance)
-    told = status.declared if status else None
+    recorded_spec = status.declared if status else None
     members = Members(place.namespace, place.instance, size - 1, port)
-    watch = watch_in_status(told.sentinel if told else None, place.namespace, place.instance)
+    watch = watch_in_status(recorded_spec.sentinel if recorded_spec else None, place.namespace, place.instance)
     return LiveGroup(
         api=api,
         place=place,
         status=status,
-        credentials=known,
+        credentials=resolved,
         directory=directory,
-        dialer=dialer_for(place.transport, api, place.namespace, known),
+        dialer=dialer_for(place.transport, api, place.namespace, resolved),
         spec=ReplicationSpec(
             place.instance,
             size - 1,
             formed=bool(status and status.formed),
             empty=bool(status and status.empty),
         ),
-        side=former_side_of(watch, members, api, place.transport, known),
-        by_lease=bool(told and told.automatic_failover_s),
+        side=former_side_of(watch, members, api, place.transport, resolved),
+        by_lease=bool(recorded_spec and recorded_spec.automatic_failover_s),
     )

@@ -29,7 +29,7 @@ from valkeyctl.operations.teardown import last_primary
 def run_paused(
     declaration: DatasetDeclaration, engine: Engine, tell: Callable[[str], None], *, formed: bool
 ) -> dict[str, Any]:
-    """Returns the outputs when the last Pod has gone. See `rest`."""
+    """Update a paused replication group, and return its outputs. See `rest` for the arguments and errors."""
     place = declaration.place
 
     def tell_agents(api: Api, formed: bool) -> None:  # noqa: FBT001
@@ -37,9 +37,9 @@ def run_paused(
 
     def part(api: Api, status: InstanceStatus) -> InstanceStatus:
         leave_at_rest(declaration, status, api, engine)
-        return _lead_nowhere(api, place, status)
+        return _clear_endpoints(api, place, status)
 
-    resting = Rest(
+    spec = Rest(
         place,
         declaration.port,
         declaration.timeout_s,
@@ -47,7 +47,7 @@ def run_paused(
         tell_agents,
         part=part,
     )
-    status = rest(resting, engine, tell, formed=formed)
+    status = rest(spec, engine, tell, formed=formed)
     primary = status.primaries.get("s0")
     return {
         **_outputs(declaration, Phase.PAUSED, paused_condition(())),
@@ -57,22 +57,23 @@ def run_paused(
     }
 
 
-def _lead_nowhere(api: Api, place: Place, status: InstanceStatus) -> InstanceStatus:
-    """Other Pods may get the addresses that the Services lead to, and clients would send them their password.
+def _clear_endpoints(api: Api, place: Place, status: InstanceStatus) -> InstanceStatus:
+    """Record the last primary in the status, and then empty the Services' EndpointSlices.
 
-    Who was the primary may be known by the endpoints alone, so that is noted first: it counts when the Pods come back.
+    Other Pods may reuse the old addresses, and clients would send them their password. The primary is recorded first
+    because the EndpointSlice may be the only record of it, and resuming needs it.
     """
     primary = last_primary(api, place.namespace, place.instance)
     if primary:
         status = replace(status, primaries={"s0": primary})
         write_status(api, place.namespace, place.instance, place.owner, status)
-    with suppress(ApiNotFound):  # one that was made paused has none yet
+    with suppress(ApiNotFound):  # An instance that was created paused has no EndpointSlices yet.
         write_endpoints(api, place.namespace, place.instance, Wanted(rw=(), ro=()))
     return status
 
 
 def look_paused(declaration: DatasetDeclaration, *, formed: bool) -> Observation:
-    """As `look`, where no Pod is to run. One that does is something to do, and nobody asks it."""
+    """Observe a paused replication group without connecting to any server. A running Pod counts as drift."""
     return look_at_rest(
         Observation,
         declaration.place,

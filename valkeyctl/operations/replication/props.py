@@ -15,14 +15,17 @@ from valkeyctl.operations.preflight.immutable import ChangeRefused
 from valkeyctl.operations.props import Place, Props, is_unknown, place_of, settings_of, uri_of
 
 # ----------------------------------------------------------------------------------------------------------------------
-# From the properties of a `PrimaryAssignment` to typed values. Pure.
+# Inputs.
 
 ANY = "any"
 
 
 @dataclass(frozen=True)
 class SwitchoverSpec:
-    """A wish for one handover: to an ordinal, or with None to the best replica. `token` tells it from the last one."""
+    """A request for one switchover.
+
+    `to` is the target ordinal, or None for the best replica. `token` distinguishes this request from the previous one.
+    """
 
     to: int | None
     token: str
@@ -30,9 +33,9 @@ class SwitchoverSpec:
 
 @dataclass(frozen=True)
 class DatasetDeclaration:
-    """What a `PrimaryAssignment` declares. See there for each field.
+    """The desired state of a replication group. `PrimaryAssignment` documents the fields.
 
-    `former_watch`: the Sentinels that watched it before, as Pulumi's state has them.
+    `watch` describes the desired Sentinels, and `former_watch` the previous ones according to Pulumi's state.
     """
 
     place: Place
@@ -55,16 +58,16 @@ class DatasetDeclaration:
 
     @property
     def members(self) -> Members:
-        """The declared members."""
+        """Return the desired members."""
         return Members(self.place.namespace, self.place.instance, self.replicas, self.port)
 
 
 def declaration_of(props: Props, olds: Props | None = None) -> DatasetDeclaration:
-    """The declaration that properties hold; `olds` are the former outputs."""
+    """Return the desired state from a resource's properties. `olds` are its previous outputs."""
     place = place_of(props)
     watch = watch_of(props.get("sentinel"), place.namespace)
     former = watch_of(olds.get("sentinel"), place_of(olds).namespace) if olds else None
-    wish = props.get("primary_ordinal")
+    pinned = props.get("primary_ordinal")
     lease_s = props.get("automatic_failover_s")
     return DatasetDeclaration(
         place=place,
@@ -78,7 +81,7 @@ def declaration_of(props: Props, olds: Props | None = None) -> DatasetDeclaratio
         heal=props.get("heal") is not False,
         live_settings=settings_of(props.get("settings")),
         version=str(props.get("version") or ""),
-        primary=None if wish is None else int(wish),
+        primary=None if pinned is None else int(pinned),
         handover=handover_of(props),
         automatic_failover_s=None if not lease_s else int(lease_s),
         watch=watch,
@@ -88,33 +91,33 @@ def declaration_of(props: Props, olds: Props | None = None) -> DatasetDeclaratio
 
 
 def handover_of(props: Props) -> SwitchoverSpec | None:
-    """The handover that is declared. Numbers come as floats, so `to` may be "1", 1 or 1.0."""
-    told: Mapping[str, Any] = props.get("handover") or {}
-    if not told.get("token"):
+    """Return the requested switchover, if any. Pulumi passes numbers as floats, so `to` may be "1", 1 or 1.0."""
+    value: Mapping[str, Any] = props.get("handover") or {}
+    if not value.get("token"):
         return None
-    to = told.get("to", ANY)
-    return SwitchoverSpec(None if to in (None, ANY) else int(float(to)), str(told["token"]))
+    to = value.get("to", ANY)
+    return SwitchoverSpec(None if to in (None, ANY) else int(float(to)), str(value["token"]))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What `check` refuses of a `PrimaryAssignment`, whatever it was before. Pure.
+# Validation in `check` that does not depend on the previous state.
 
 
 def refuse_nobody(news: Props) -> None:
-    """Refuses a role for a member that there won't be. The components say the same; this is for other programs.
+    """Raise ChangeRefused if `primary` and `handover` are both set, or if one names a member that will not exist.
 
-    Errors: ChangeRefused.
+    The components validate this too. This check covers programs that use the resource directly.
     """
     if is_unknown([news.get(key) for key in ("replicas", "primary_ordinal", "handover")]):
         return
-    replicas, wish, asked = int(news["replicas"]), news.get("primary_ordinal"), handover_of(news)
-    if wish is not None and asked is not None:
+    replicas, pinned, switchover = int(news["replicas"]), news.get("primary_ordinal"), handover_of(news)
+    if pinned is not None and switchover is not None:
         raise ChangeRefused(
             "both `primary` and `handover` are declared: the one says where the role stays, the other moves it once",
             where="handover",
             remedy="Declare one of them.",
         )
-    for where, ordinal in (("primary", wish), ("handover.to", asked.to if asked else None)):
+    for where, ordinal in (("primary", pinned), ("handover.to", switchover.to if switchover else None)):
         if ordinal is not None and not 0 <= int(ordinal) <= replicas:
             raise ChangeRefused(
                 f"there is no member {int(ordinal)}: with {replicas} replicas the ordinals are 0 to {replicas}",
@@ -124,16 +127,19 @@ def refuse_nobody(news: Props) -> None:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What a look at a dataset becomes in Pulumi's state: only what stays the same while nothing changes. Pure.
+# Outputs.
 
 
 def outputs_of(
     declaration: DatasetDeclaration, found: DatasetReport, conditions: Sequence[Condition]
 ) -> dict[str, Any]:
-    """No key, offset, time, or count is among them: a drift check would be red for ever."""
+    """Return the resource's outputs for a health report.
+
+    Only stable values are included. Key counts, offsets or times would make every drift check fail.
+    """
     return {
         "phase": str(found.phase),
-        "conditions": [short(one) for one in conditions],
+        "conditions": [short(condition) for condition in conditions],
         **({"primary": found.primary} if found.primary else {}),
         **({"server_version": found.server_version} if found.server_version else {}),
         **place_outputs(declaration),
@@ -141,9 +147,10 @@ def outputs_of(
 
 
 def place_outputs(declaration: DatasetDeclaration) -> dict[str, Any]:
-    """The outputs that say where the instance is, whatever runs of it.
+    """Return the outputs that do not depend on running Pods: the endpoints and the Secret name.
 
-    `primary` takes writes, `replicas` are for reading; `sentinels` and `primaryName` are for clients that ask those.
+    `primary` is the URI for writes and `replicas` the one for reads. `sentinels` and `primaryName` are for
+    Sentinel-aware clients.
     """
     place, port, watch = declaration.place, declaration.port, declaration.watch
 

@@ -30,18 +30,18 @@ from valkeyctl.operations.rollout_plan import (
 )
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What the roll of one dataset does next: a pure function of what Kubernetes says of the Pods and the servers of
-# themselves.
+# The rollout planner for a replication group.
 #
-# As in a cluster's shard: what doesn't run first, then the replicas, each in sync before the next, then the role moves
-# to one of them, and the former primary goes last. It is planned anew from every look, so it can be stopped anywhere.
+# The order is that of a cluster shard. First come the Pods that run no server, then the replicas one by one, each
+# synchronized before the next. A switchover follows, and the former primary is replaced last. Every step is planned
+# from freshly observed state, so a rollout can be interrupted at any point.
 
 IN_FLIGHT_BYTES = 1 << 16
 
 
 @dataclass(frozen=True)
 class SwitchPrimary:
-    """Have this member take the primary's role over, before the primary's Pod is replaced."""
+    """A step that promotes `to` by switchover, before the primary's Pod is replaced."""
 
     to: Member
 
@@ -55,97 +55,102 @@ def plan_roll(
     pods: Mapping[Member, PodState],
     version: tuple[int, int] | None = None,
 ) -> Next:
-    """What the roll does next. Pure and deterministic; Finished at the goal.
+    """Return the next rollout step, or Finished if no Pod is outdated. Pure and deterministic.
 
-    `spec.primary` only says whom the role is given to rather than to another: it is there in the end. `version`: the
-    line that is declared, (9, 1); None where the image tells none. What is returned is safe in this very state alone:
-    look again after it.
+    `spec.primary` only selects the preferred switchover target. `version` is the desired (major, minor) version, or
+    None if it is unknown. The step is safe only in the given state; observe again after executing it.
     """
     if idle := idle_ones(pods):
         return Replace(idle, idle=True)
     if not any(pod.outdated for pod in pods.values()):
         return Finished()
-    k = ReplicationState(replace(spec, primary=None), view)
-    what, primary = plan(k.spec, view), decide_primary(k).primary
-    troubled = _troubled(k, what, pods)
-    if troubled:
-        hopeless = _replaceable(pods, troubled, primary)
-        return Replace((max(hopeless),)) if hopeless else Await(_why(what, pods, troubled))
-    if refusal := _refusal(k, version):
+    state = ReplicationState(replace(spec, primary=None), view)
+    planned, primary = plan(state.spec, view), decide_primary(state).primary
+    unhealthy = _unhealthy_members(state, planned, pods)
+    if unhealthy:
+        replaceable = _replaceable(pods, unhealthy, primary)
+        return Replace((max(replaceable),)) if replaceable else Await(_why(planned, pods, unhealthy))
+    if refusal := _downgrade_refusal(state, version):
         return refusal
-    return _next(spec, k, primary, [member for member, pod in pods.items() if pod.outdated])
+    return _next_step(spec, state, primary, [member for member, pod in pods.items() if pod.outdated])
 
 
-def _next(spec: ReplicationSpec, k: ReplicationState, primary: ServerView | None, outdated: Sequence[Member]) -> Next:
-    """The next step where all is well: the replicas first, then the role, then who had it."""
+def _next_step(
+    spec: ReplicationSpec, k: ReplicationState, primary: ServerView | None, outdated: Sequence[Member]
+) -> Next:
+    """Return the next step for a healthy group: replace the replicas, then switch the primary over."""
     if primary is None:
         return Await("there is no primary")
-    behind = [member for member in outdated if member != primary.member]
-    if behind:
-        # As a StatefulSet does it: from the highest ordinal down.
-        return Replace((max(behind),))
+    replicas = [member for member in outdated if member != primary.member]
+    if replicas:
+        # Highest ordinal first, like the StatefulSet controller.
+        return Replace((max(replicas),))
     if spec.replicas == 0:
-        return _alone(spec, primary)
-    heir = heir_of(k, primary, spec.primary)
-    return SwitchPrimary(heir) if heir is not None else Await(f"no replica can take the role of {primary.member} over")
+        return _plan_single_member(spec, primary)
+    candidate = heir_of(k, primary, spec.primary)
+    return (
+        SwitchPrimary(candidate)
+        if candidate is not None
+        else Await(f"no replica can take the role of {primary.member} over")
+    )
 
 
 def serving_primary(spec: ReplicationSpec, view: ReplicationView) -> Member | None:
-    """The primary that answers; None where there is none, or it can't be told which of several it is."""
-    found = decide_primary(ReplicationState(spec, view)).primary
-    return found.member if found else None
+    """Return the reachable primary, or None if there is none or it is ambiguous."""
+    primary = decide_primary(ReplicationState(spec, view)).primary
+    return primary.member if primary else None
 
 
 def heir_of(
     k: ReplicationState, primary: ServerView, wanted: int | None = None, *, among: Collection[Member] | None = None
 ) -> Member | None:
-    """Who takes over: whoever is to be the primary in the end, else the best copy; None where nobody can.
+    """Return the eligible replica to promote, or None. Prefer the ordinal `wanted`, and then the least lag.
 
-    `among`: only one of these.
+    `among` restricts the candidates.
     """
 
     def rank(node: ServerView) -> tuple[bool, int, int]:
-        # What is in flight at the moment of the look says nothing of who is better.
-        behind = max(0, primary.history.offset - node.history.offset) // IN_FLIGHT_BYTES
-        return node.member.ordinal != wanted, behind, node.member.ordinal
+        # Round the lag down: bytes that are in flight during the observation do not make a replica worse.
+        lag = max(0, primary.history.offset - node.history.offset) // IN_FLIGHT_BYTES
+        return node.member.ordinal != wanted, lag, node.member.ordinal
 
-    able = [
+    eligible = [
         node
         for member, node in k.nodes.items()
         if (among is None or member in among) and node is not primary and k.can_take_over(node, primary)
     ]
-    best = min(able, key=rank, default=None)
+    best = min(eligible, key=rank, default=None)
     return best.member if best else None
 
 
-def _troubled(k: ReplicationState, what: Plan[Action], pods: Mapping[Member, PodState]) -> frozenset[Member]:
-    """The members that something is wrong with, in the eyes of Kubernetes or of the servers; empty when all is right.
+def _unhealthy_members(k: ReplicationState, what: Plan[Action], pods: Mapping[Member, PodState]) -> frozenset[Member]:
+    """Return the members that are unhealthy in Kubernetes or in Valkey.
 
-    Every member but those on their way out stands in a step of the data plane's plan when it isn't as it should be.
+    A desired member is unhealthy in Valkey if a step of the reconcile plan affects it. If the plan is blocked, all
+    members count as unhealthy.
     """
     unknown = {member for member in k.spec.members if member not in pods}
-    amiss = absent_ones(pods) | unknown
+    unavailable = absent_ones(pods) | unknown
     if isinstance(what, Done):
-        return frozenset(amiss)
+        return frozenset(unavailable)
     if isinstance(what, Round) and what.blocked is None:
-        return frozenset(amiss | {step.member for step in (*what.actions, *what.waits)})
+        return frozenset(unavailable | {step.member for step in (*what.actions, *what.waits)})
     return frozenset(k.spec.members)
 
 
 def _replaceable(
     pods: Mapping[Member, PodState], troubled: frozenset[Member], primary: ServerView | None
 ) -> tuple[Member, ...]:
-    """The troubled members, where all of them are outdated replicas and the primary is well.
+    """Return the unhealthy members if all are outdated replicas and the primary is healthy; otherwise none.
 
-    So it is when a server runs and doesn't answer, or can't follow a primary of a newer version: waiting heals neither.
-    Empty where anything else is wrong too.
+    This covers a server that hangs or that cannot replicate from a newer primary. Waiting fixes neither.
     """
     if primary is None or primary.member in troubled:
         return ()
     for member in troubled:
         pod = pods.get(member)
         if pod is None or not pod.outdated or not pod.exists or pod.terminating:
-            return ()  # One that is leaving is among them, too: it has no place in the roll.
+            return ()  # Includes members being removed, which are not part of the rollout.
     return tuple(sorted(troubled))
 
 
@@ -154,11 +159,11 @@ def _why(what: Plan[Action], pods: Mapping[Member, PodState], troubled: frozense
         return what.reason
     if isinstance(what, Round):
         return "; ".join([*what.describe()[:3], *([what.blocked.reason] if what.blocked else [])])
-    gone = [str(member) for member in sorted(troubled) if member not in pods or not pods[member].exists]
-    return f"Pods are missing: {', '.join(gone)}" if gone else "Pods are being replaced"
+    missing = [str(member) for member in sorted(troubled) if member not in pods or not pods[member].exists]
+    return f"Pods are missing: {', '.join(missing)}" if missing else "Pods are being replaced"
 
 
-def _refusal(k: ReplicationState, version: tuple[int, int] | None) -> Refuse | None:
+def _downgrade_refusal(k: ReplicationState, version: tuple[int, int] | None) -> Refuse | None:
     newer = downgrades(k.spec.persistent, k.nodes.values(), version)
     if not newer:
         return None
@@ -170,8 +175,8 @@ def _refusal(k: ReplicationState, version: tuple[int, int] | None) -> Refuse | N
     )
 
 
-def _alone(spec: ReplicationSpec, primary: ServerView) -> Next:
-    """The only member: nothing serves while it starts again."""
+def _plan_single_member(spec: ReplicationSpec, primary: ServerView) -> Next:
+    """Plan the replacement of the only member. The instance is unavailable while it restarts."""
     member = primary.member
     if spec.persistent and primary.writes_log:
         return Await(f"{member}'s append-only file is still being written")
@@ -187,69 +192,80 @@ def _alone(spec: ReplicationSpec, primary: ServerView) -> Next:
 
 
 def at_risk(spec: ReplicationSpec, view: ReplicationView, pods: Mapping[Member, PodState]) -> str:
-    """Where a Pod of the newest template doesn't come up: which others would not either, should they restart now.
+    """Return a warning that lists the outdated Pods that would fail if they restarted now, or "" if there are none.
 
-    "" where there are none.
+    This applies when a Pod with the latest template cannot start.
     """
     new_ones_fail = any(pod.exists and not pod.outdated and not pod.runs for pod in pods.values())
-    former = [member for member, pod in pods.items() if pod.outdated and pod.runs and not pod.terminating]
-    if not new_ones_fail or not former:
+    outdated = [member for member, pod in pods.items() if pod.outdated and pod.runs and not pod.terminating]
+    if not new_ones_fail or not outdated:
         return ""
     primary = decide_primary(ReplicationState(spec, view)).primary
-    named = [f"{member}{' (primary)' if primary and primary.member == member else ''}" for member in former]
+    descriptions = [f"{member}{' (primary)' if primary and primary.member == member else ''}" for member in outdated]
     return (
         "These still run the former template, and won't come up again if they restart before this is mended: "
-        f"{', '.join(named)}"
+        f"{', '.join(descriptions)}"
     )
 
 
 def forecast(spec: ReplicationSpec, view: ReplicationView, pods: Mapping[Member, PodState]) -> tuple[str, ...]:
-    """What a roll will do, in its order, and where the role goes in the end; nothing where nothing is to be done."""
+    """Return preview lines for the Pod replacements, in order, and for the final switchover."""
     lines: list[str] = []
     idle = sorted(member for member, pod in pods.items() if pod.outdated and not pod.runs)
     if idle:
         lines.append(f"replace at once the Pods that don't run: {', '.join(map(str, idle))}")
-    k = ReplicationState(replace(spec, primary=None), view)
-    primary = decide_primary(k).primary
+    state = ReplicationState(replace(spec, primary=None), view)
+    primary = decide_primary(state).primary
     outdated = sorted((m for m, pod in pods.items() if pod.outdated and pod.runs), reverse=True)
-    now = primary.member if primary else None
+    current = primary.member if primary else None
     if outdated:
-        lines.append(f"replace Pods: {', then '.join(_order(spec, k, outdated, primary))}")
-    if spec.primary is not None and now is not None and Member(0, spec.primary) != now and now not in outdated:
-        lines.append(f"primary: {now} → {Member(0, spec.primary)}")
+        lines.append(f"replace Pods: {', then '.join(_describe_order(spec, state, outdated, primary))}")
+    if (
+        spec.primary is not None
+        and current is not None
+        and Member(0, spec.primary) != current
+        and current not in outdated
+    ):
+        lines.append(f"primary: {current} → {Member(0, spec.primary)}")
     return tuple(lines)
 
 
-def _order(
+def _describe_order(
     spec: ReplicationSpec, k: ReplicationState, outdated: Sequence[Member], primary: ServerView | None
 ) -> list[str]:
-    """The primary hands its role over, to whom it is declared for, and goes last; its own role it gets back."""
-    now = primary.member if primary else None
-    order = [str(member) for member in outdated if member != now]
-    if primary is None or now not in outdated:
+    """Describe the replacement order: replicas, the switchover, then the former primary and any switch back."""
+    current = primary.member if primary else None
+    order = [str(member) for member in outdated if member != current]
+    if primary is None or current not in outdated:
         return order
     if len(spec.members) == 1:
         lost = "" if spec.persistent else f", and the {primary.keys:,} keys that it alone has are lost"
-        return [f"{now}{lost}"]
-    back = ", which takes the role back" if spec.primary == primary.member.ordinal else ""
-    # Who is declared to have the role may be made by the same `up`, and has a copy by then.
-    heir = heir_of(k, primary) if spec.primary is None or back else Member(0, spec.primary)
-    return [*order, f"the role moves from {now}{f' to {heir}' if heir else ''}", f"{now}{back}"]
+        return [f"{current}{lost}"]
+    switch_back = ", which takes the role back" if spec.primary == primary.member.ordinal else ""
+    # The desired primary may not exist yet. The same update creates and synchronizes it first.
+    candidate = heir_of(k, primary) if spec.primary is None or switch_back else Member(0, spec.primary)
+    return [
+        *order,
+        f"the role moves from {current}{f' to {candidate}' if candidate else ''}",
+        f"{current}{switch_back}",
+    ]
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Carries the roll of one dataset out: looks, has `rolling` decide, evicts Pods, moves the role; between two steps the
-# data plane heals.
+# The rollout loop: reconcile, call `plan_roll`, then evict a Pod or switch the primary over.
 #
-# It runs inside the converge of an `up`, under its Lease. The agents only guard their own servers meanwhile, and have
-# the primary taken over where it is lost.
+# The loop runs under the Lease of `pulumi up`. In the meantime the agents only guard their own servers and fail over a
+# lost primary.
 
 _PAUSE_S = 0.1
 
 
 @dataclass
 class Rollout:
-    """One roll; also of nothing, where all Pods are of the newest template. `wish`: who is the primary in the end."""
+    """The rolling update of a replication group. If no Pod is outdated, it only reconciles.
+
+    `wish` is the ordinal of the final primary, which is the preferred switchover target.
+    """
 
     spec: ReplicationSpec
     wish: int | None
@@ -260,10 +276,10 @@ class Rollout:
     _why: str = ""
 
     def run(self) -> ReplicationView:
-        """Brings the servers to what is declared, and every Pod to the newest template; returns the last look.
+        """Reconcile the servers, replace all outdated Pods, and return the final observed state.
 
-        Where the role is to be in the end counts only after that: until then it moves as the roll needs. Idempotent and
-        resumable. Errors: Blocked, DeadlineExceeded, those of the API, what `may_go_on` raises.
+        The primary moves only as the rollout needs; the caller places it afterward. Idempotent and resumable. Raises
+        Blocked, DeadlineExceeded, KubeError, or the errors of `may_go_on`.
         """
         self.pods.await_controllers()
         while True:
@@ -272,47 +288,47 @@ class Rollout:
             if not self.pods.outdated:
                 return view
             self.pods.look()
-            step = self._next(view)
+            step = self._next_step(view)
             if isinstance(step, Finished) and isinstance(plan(self.authority.informed(self.spec), view), Done):
                 return view
-            self._take(step, view)
+            self._execute(step, view)
             if time.monotonic() >= self.means.deadline:
                 raise self.pods.late(self._why)
 
     def decide(self, spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
-        """The data plane's plan; but Done, so that the roll gets its turn, as soon as a Pod is to be replaced."""
-        what = plan(spec, view)
-        if isinstance(what, Done):
-            return what
+        """Return the reconcile plan, or Done to hand control back to the rollout as soon as a Pod can be replaced."""
+        planned = plan(spec, view)
+        if isinstance(planned, Done):
+            return planned
         self.pods.follow(missing=bool(view.missing))
         if not self.pods.outdated:
-            return what
-        return Done() if isinstance(self._next(view), Replace) else what
+            return planned
+        return Done() if isinstance(self._next_step(view), Replace) else planned
 
-    def _try_again(self, _spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
-        """After a budget's refusal: asks it again for as long as the Pod is still the next one to be replaced.
+    def _retry_eviction(self, _spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
+        """Retry a refused eviction for as long as the planner still calls for a replacement.
 
-        Done when it goes, and as soon as anything else comes first.
+        Returns Done when a Pod is removed or when another step takes priority.
         """
         self.pods.look(if_older_than_s=ASKED_EVERY_S)
-        step = self._next(view)
+        step = self._next_step(view)
         if not isinstance(step, Replace) or self.pods.replace(step):
             return Done()
         return Round((), (Wait(step.members[0], MAY_GO),))
 
-    def _next(self, view: ReplicationView) -> Next:
+    def _next_step(self, view: ReplicationView) -> Next:
         spec = replace(self.authority.informed(self.spec), primary=self.wish)
         return plan_roll(spec, view, states(self.pods.facts), self.version)
 
-    def _take(self, step: Next, view: ReplicationView) -> None:
+    def _execute(self, step: Next, view: ReplicationView) -> None:
         self._why = step.why if isinstance(step, Await) else ""
         match step:
             case Replace():
                 if not self.pods.replace(step):
-                    self.means.converge(self._try_again)
+                    self.means.converge(self._retry_eviction)
             case SwitchPrimary(to=to):
-                if (now := serving_primary(self.authority.informed(self.spec), view)) is not None:
-                    self.authority.hand_over(to, now, self.means)
+                if (current := serving_primary(self.authority.informed(self.spec), view)) is not None:
+                    self.authority.hand_over(to, current, self.means)
             case Refuse(reason=reason, remedy=remedy):
                 raise Blocked(reason, where=self.spec.instance, remedy=remedy)
             case Await() | Finished():

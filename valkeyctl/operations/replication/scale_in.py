@@ -57,74 +57,77 @@ from valkeyctl.operations.scale_in import WITHIN_S, ReplicaScaleIn
 from valkeyctl.operations.session import api_of, hold_for_up
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Planners for what is waited for before members go or stop. Pure.
+# Pure planners for the conditions that must hold before members are removed or stopped.
 
 
 def plan_pause(
     spec: ReplicationSpec, view: ReplicationView, *, members: Collection[Member], exactly: bool = False
 ) -> Plan[Action]:
-    """What is still to be waited for before `members` may stop: that the primary answers, and that all others are in
-    sync with it. `exactly`: to the last byte, which comes about only while no writes do. Of none, nothing is asked.
+    """Return Done if the primary is reachable and all other `members` are in sync with it; otherwise the waits.
+
+    `exactly` requires equal replication offsets, which happens only while writes are paused. An empty `members` is
+    always Done.
     """
     if not members:
         return Done()
-    k = ReplicationState(spec, view)
-    primary = decide_primary(k).primary
+    state = ReplicationState(spec, view)
+    primary = decide_primary(state).primary
     if primary is None:
         return Round((), (Wait(Member(0, 0), "there is one primary that answers"),))
     waits = tuple(
         Wait(member, f"it has all that {primary.member}, the primary, has")
         for member in sorted(members)
-        if member != primary.member and not _has_all(k, k.nodes.get(member), primary, exactly=exactly)
+        if member != primary.member and not _is_caught_up(state, state.nodes.get(member), primary, exactly=exactly)
     )
     return Round((), waits) if waits else Done()
 
 
 def in_sync(spec: ReplicationSpec, view: ReplicationView) -> frozenset[Member]:
-    """The primary, and all that have what it has, as far as a look can tell under load."""
-    k = ReplicationState(spec, view)
-    primary = decide_primary(k).primary
+    """Return the primary and the replicas that are in sync with it, allowing for the lag of ongoing writes."""
+    state = ReplicationState(spec, view)
+    primary = decide_primary(state).primary
     if primary is None:
         return frozenset()
-    return frozenset(m for m, node in k.nodes.items() if node is primary or k.in_sync(node, primary))
+    return frozenset(m for m, node in state.nodes.items() if node is primary or state.in_sync(node, primary))
 
 
 def plan_retreat(spec: ReplicationSpec, view: ReplicationView, *, keep: int) -> Plan[Action]:
-    """Done when the primary is among the first `keep` members, or one of those could take its role over now.
+    """Return Done if the primary is among the first `keep` members, or one of those can be promoted now.
 
-    `spec` has all members that there are, those that are to go among them. A primary that can't be told is waited for,
-    since it may be one that goes. Where it is known, others are attached to it meanwhile: agents are held off.
+    `spec` includes the members being removed. An unknown primary is awaited, because it may be one of them. Once it is
+    known, the plan includes the repairs that attach replicas to it, because the Lease keeps the agents from doing so.
     """
-    k = ReplicationState(spec, view)
-    primary = decide_primary(k).primary
+    state = ReplicationState(spec, view)
+    primary = decide_primary(state).primary
     if primary is None:
         return Round((), (Wait(Member(0, 0), "there is one primary that answers: it may be a member that goes"),))
-    stay = spec.members[:keep]
-    if primary.member in stay or heir_of(k, primary, among=stay) is not None:
+    remaining = spec.members[:keep]
+    if primary.member in remaining or heir_of(state, primary, among=remaining) is not None:
         return Done()
-    healing = plan(spec, view)
+    repairs = plan(spec, view)
     return Round(
-        healing.actions if isinstance(healing, Round) else (),
+        repairs.actions if isinstance(repairs, Round) else (),
         tuple(
-            Wait(member, f"it is in sync with {primary.member}, which goes", WaitReason.REPLICA_SYNC) for member in stay
+            Wait(member, f"it is in sync with {primary.member}, which goes", WaitReason.REPLICA_SYNC)
+            for member in remaining
         ),
     )
 
 
-def _has_all(k: ReplicationState, node: ServerView | None, primary: ServerView, *, exactly: bool) -> bool:
+def _is_caught_up(k: ReplicationState, node: ServerView | None, primary: ServerView, *, exactly: bool) -> bool:
     if node is None or not k.in_sync(node, primary):
         return False
     return not exactly or node.history.offset == primary.history.offset
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What `Preflight` does of a dataset before Pods go: the role moves off those that leave, Sentinels that leave are
-# released, and before a pause all is brought to rest.
+# The steps that `Preflight` runs before Pods are removed: switch the primary away from departing members, release
+# departing Sentinels, and quiesce the group before a pause.
 
 
 @dataclass
 class _Doing:
-    """What is done of a dataset as it stands, with its ways. `prefix` goes before each line of progress."""
+    """The context that runs reconcile loops and switchovers on an existing group. `prefix` starts progress lines."""
 
     found: LiveGroup
     authority: FailoverMode
@@ -160,70 +163,71 @@ class _Doing:
     def progress(self, now: Progress) -> None:
         for step in now.new:
             self.engine.info(step.message)
-        if not now.ready:  # It isn't about what is declared.
+        if not now.ready:  # Ready would mislead here: this loop does not reconcile the desired state.
             self.tell(f"{self.prefix}{now.text}")
 
     def moved(self, to: Member) -> None:
         place = self.found.place
-        with suppress(KubeError):  # the agents write them, too
+        with suppress(KubeError):  # The agents also write the EndpointSlices.
             endpoint = self.found.endpoints.get(to)
             if endpoint is not None:
                 write_endpoints(self.found.api, place.namespace, place.instance, Wanted(rw=(endpoint,)))
 
 
-# --- before members go ------------------------------------------------------------------------------------------------
+# --- Scale-in ---------------------------------------------------------------------------------------------------------
 
 
 def roles_that_move(place: Place, declared: ReplicaScaleIn) -> list[str]:
-    """A line where the primary is to go, for a preview; nothing where that can't be told now."""
+    """Return a preview line if the primary is on a departing member, or none if the group cannot be observed."""
     with suppress(ValkeyctlError):
-        found = standing(place, port=declared.port, credentials=declared.credentials)
-        if found is not None:
-            seen = found.look()
-            k = ReplicationState(seen.spec, seen.view)
-            primary = decide_primary(k).primary
+        group = standing(place, port=declared.port, credentials=declared.credentials)
+        if group is not None:
+            observed = group.look()
+            state = ReplicationState(observed.spec, observed.view)
+            primary = decide_primary(state).primary
             if primary is not None and primary.member.ordinal > declared.replicas:
-                heir = heir_of(k, primary, among=seen.spec.members[: 1 + declared.replicas])
-                return [f"primary: {primary.member} → {heir or 'a member that stays'}"]
+                candidate = heir_of(state, primary, among=observed.spec.members[: 1 + declared.replicas])
+                return [f"primary: {primary.member} → {candidate or 'a member that stays'}"]
     return []
 
 
 def retreat(place: Place, declared: ReplicaScaleIn, engine: Engine, tell: Callable[[str], None]) -> None:
-    """Returns when the primary isn't among the members that are to go. Idempotent.
+    """Switch the primary over if it is on a departing member, under the instance's Lease. Idempotent.
 
-    Under the instance's Lease. Errors: LeaseHeld; Blocked, where no member that stays can take the role over;
-    Interrupted; those of the API.
+    Raises Blocked if no remaining member can take over, and LeaseHeld, Interrupted or KubeError.
     """
-    found = standing(place, port=declared.port, credentials=declared.credentials, patience_s=PATIENCE_S)
-    if found is None:
+    group = standing(place, port=declared.port, credentials=declared.credentials, patience_s=PATIENCE_S)
+    if group is None:
         return
     keep = 1 + declared.replicas
-    with hold_for_up(found.api, place, engine, tell) as lease, ExitStack() as stack:
+    with hold_for_up(group.api, place, engine, tell) as lease, ExitStack() as stack:
 
         def may_go_on() -> None:
             engine.require()
             lease.check()
 
-        authority = found.authority(stack)
-        doing = _Doing(found, authority, engine, tell, may_go_on)
+        authority = group.authority(stack)
+        runner = _Doing(group, authority, engine, tell, may_go_on)
         try:
-            view = doing.converge(lambda spec, view: plan_retreat(spec, view, keep=keep), WITHIN_S)
+            view = runner.converge(lambda spec, view: plan_retreat(spec, view, keep=keep), WITHIN_S)
         except DeadlineExceeded as error:
-            raise _not_now(place, declared, error.pending) from error
-        k = ReplicationState(authority.informed(found.spec), view)
-        primary = decide_primary(k).primary
+            raise _scale_in_blocked(place, declared, error.pending) from error
+        state = ReplicationState(authority.informed(group.spec), view)
+        primary = decide_primary(state).primary
         if primary is not None and primary.member.ordinal >= keep:
-            # One whose agent goes by another way of deciding wouldn't take the role.
-            ways = decided_by(found.directory)
-            able = [one for one in found.spec.members[:keep] if ways.get(one) == ways.get(primary.member)]
-            heir = heir_of(k, primary, among=able)
-            if heir is None:
-                what = f"{primary.member}, the primary, goes, and a change of the architecture hasn't reached all Pods"
-                raise _not_now(place, declared, what)
-            authority.hand_over(heir, primary.member, doing.means(WITHIN_S))
+            # A member whose agent runs another failover mode would not accept the role.
+            modes = decided_by(group.directory)
+            eligible = [m for m in group.spec.members[:keep] if modes.get(m) == modes.get(primary.member)]
+            candidate = heir_of(state, primary, among=eligible)
+            if candidate is None:
+                reason = (
+                    f"{primary.member}, the primary, goes, and a change of the architecture hasn't reached all Pods"
+                )
+                raise _scale_in_blocked(place, declared, reason)
+            authority.hand_over(candidate, primary.member, runner.means(WITHIN_S))
 
 
-def _not_now(place: Place, declared: ReplicaScaleIn, why: str) -> Blocked:
+def _scale_in_blocked(place: Place, declared: ReplicaScaleIn, why: str) -> Blocked:
     return Blocked(
         f"replicas can't be taken out now, and none was: {why}",
         where=place.instance,
@@ -232,52 +236,52 @@ def _not_now(place: Place, declared: ReplicaScaleIn, why: str) -> Blocked:
 
 
 def sentinels_that_change(watch: Watch | None, place: Place) -> str:
-    """A line for a preview, where more or fewer Sentinels of its own are declared than there are; else ""."""
-    with suppress(ValkeyctlError):  # an API server that doesn't answer is told of elsewhere
-        there = _own_sentinels(watch, place)
-        if watch is None or not there:
+    """Return a preview line if the number of the instance's own Sentinels changes, otherwise ""."""
+    with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
+        existing = _own_sentinels(watch, place)
+        if watch is None or not existing:
             return ""
-        if leaving := [one for one in there if one.ordinal >= watch.replicas]:
+        if leaving := [m for m in existing if m.ordinal >= watch.replicas]:
             return f"release {', '.join(map(str, leaving))}, which the others forget"
-        if coming := [one for one in map(sentinel, range(watch.replicas)) if one not in there]:
-            return f"add {', '.join(map(str, coming))}, which monitor the primary before the quorum counts on them"
+        if added := [m for m in map(sentinel, range(watch.replicas)) if m not in existing]:
+            return f"add {', '.join(map(str, added))}, which monitor the primary before the quorum counts on them"
     return ""
 
 
 def _own_sentinels(watch: Watch | None, place: Place) -> Collection[Sentinel]:
-    """Those that there are of the instance's own set."""
+    """Return the existing Sentinels of the instance's own set."""
     if watch is None or not watch.own or not watch.set_name:
         return ()
     return SentinelDirectory(api_of(place), place.namespace, watch.set_name, watch.port).there()
 
 
-def _leaving(watch: Watch, place: Place) -> bool:
-    return any(one.ordinal >= watch.replicas for one in _own_sentinels(watch, place))
+def _has_departing_sentinels(watch: Watch, place: Place) -> bool:
+    return any(m.ordinal >= watch.replicas for m in _own_sentinels(watch, place))
 
 
 def release_sentinels(
     watch: Watch, place: Place, declared: ReplicaScaleIn, engine: Engine, tell: Callable[[str], None]
 ) -> None:
-    """Before there are fewer Sentinels: those that go monitor no more, and the others forget them. Idempotent.
+    """Make departing Sentinels stop monitoring, and the remaining ones forget them. Idempotent.
 
-    The agents are told first, so that they don't have them monitor again. Errors: LeaseHeld; Blocked; DeadlineExceeded;
-    Interrupted; those of the API.
+    The agents receive the smaller set first, so that they do not register the group with those Sentinels again. Raises
+    LeaseHeld, Blocked, DeadlineExceeded, Interrupted or KubeError.
     """
-    if not _leaving(watch, place):
+    if not _has_departing_sentinels(watch, place):
         return
-    found = standing(place, port=declared.port, credentials=declared.credentials, patience_s=PATIENCE_S)
-    if found is None or not holds_data(found.api, place):
+    group = standing(place, port=declared.port, credentials=declared.credentials, patience_s=PATIENCE_S)
+    if group is None or not holds_data(group.api, place):
         return
-    members = Members(place.namespace, place.instance, len(found.spec.members) - 1, declared.port)
-    with hold_for_up(found.api, place, engine, tell) as lease, ExitStack() as stack:
+    members = Members(place.namespace, place.instance, len(group.spec.members) - 1, declared.port)
+    with hold_for_up(group.api, place, engine, tell) as lease, ExitStack() as stack:
 
         def may_go_on() -> None:
             engine.require()
             lease.check()
 
-        told = read_declared_dataset(found.api, place.namespace, place.instance)
-        if told is not None and told.sentinels is not None:
-            fewer = DeclaredSentinels(
+        published = read_declared_dataset(group.api, place.namespace, place.instance)
+        if published is not None and published.sentinels is not None:
+            remaining = DeclaredSentinels(
                 watch.name,
                 watch.addresses,
                 watch.quorum,
@@ -285,77 +289,80 @@ def release_sentinels(
                 watch.parameters.failover_timeout_ms,
                 watch.parameters.parallel_syncs,
             )
-            write_declared_dataset(found.api, place.namespace, replace(told, owner=place.owner, sentinels=fewer))
-        side = side_of(watch, members, found.api, place.transport, found.credentials)
+            write_declared_dataset(
+                group.api, place.namespace, replace(published, owner=place.owner, sentinels=remaining)
+            )
+        side = side_of(watch, members, group.api, place.transport, group.credentials)
         authority = authority_of(
-            found.directory,
+            group.directory,
             place,
-            found.dialer,
-            found.spec.members,
+            group.dialer,
+            group.spec.members,
             stack,
             side=side,
             by_lease=False,
-            recorded=found.recorded,
+            recorded=group.recorded,
         )
         if isinstance(authority, SentinelMode):
-            agree(authority, _Doing(found, authority, engine, tell, may_go_on).means(WITHIN_S))
+            agree(authority, _Doing(group, authority, engine, tell, may_go_on).means(WITHIN_S))
 
 
-# --- before all Pods go -----------------------------------------------------------------------------------------------
+# --- Pause ------------------------------------------------------------------------------------------------------------
 
 
 def pause(place: Place, declared: Pausing, engine: Engine, tell: Callable[[str], None]) -> None:
-    """Returns when all members that run may stop, at once and in any order, without losing a write. Idempotent.
+    """Prepare all running members to stop in any order without losing a write. Idempotent.
 
-    Writes then wait, for `HOLD_S` at most. An instance that never was Ready has nothing to be careful of. Errors:
-    LeaseHeld; Blocked, after which all is as before; Interrupted; those of the API.
+    On return, writes are paused for at most `HOLD_S` seconds. Does nothing if the instance has never been Ready. Raises
+    Blocked, after undoing the preparation, and LeaseHeld, Interrupted or KubeError.
     """
-    found = standing(place, port=declared.port, credentials=declared.credentials, patience_s=PATIENCE_S)
-    if found is None or not holds_data(found.api, place):
+    group = standing(place, port=declared.port, credentials=declared.credentials, patience_s=PATIENCE_S)
+    if group is None or not holds_data(group.api, place):
         return
-    # A Pod that its StatefulSet doesn't select would run on, and take writes.
-    for step in put_back_labels(found.api, pod_facts(found.directory, found.spec.members)):
+    # A Pod that its StatefulSet does not select would keep running and accepting writes.
+    for step in put_back_labels(group.api, pod_facts(group.directory, group.spec.members)):
         engine.info(step.message)
     with ExitStack() as stack:
-        authority = found.authority(stack)
-        before = "before all Pods stop: "
-        members = _await_whole(_Doing(found, authority, engine, tell, engine.require, before))
-        with hold_for_up(found.api, place, engine, tell) as lease:
+        authority = group.authority(stack)
+        prefix = "before all Pods stop: "
+        members = _await_in_sync(_Doing(group, authority, engine, tell, engine.require, prefix))
+        with hold_for_up(group.api, place, engine, tell) as lease:
 
             def may_go_on() -> None:
                 engine.require()
                 lease.check()
 
-            tell_all(found.api, place, paused=True)
+            tell_all(group.api, place, paused=True)
             try:
-                _bring_to_rest(_Doing(found, authority, engine, tell, may_go_on, before), members, declared)
+                _quiesce(_Doing(group, authority, engine, tell, may_go_on, prefix), members, declared)
             except ValkeyctlError as error:
-                with suppress(ValkeyctlError):  # why it failed is what a person has to know
-                    release_writes(found.dialer, found.endpoints)
-                    if not isinstance(error, Interrupted):  # else somebody else may have the Lease by now
-                        tell_all(found.api, place, paused=False)
+                with suppress(ValkeyctlError):  # A failed cleanup must not hide the original error.
+                    release_writes(group.dialer, group.endpoints)
+                    if not isinstance(error, Interrupted):  # After an interruption, the Lease may have a new holder.
+                        tell_all(group.api, place, paused=False)
                 raise
-    engine.info(f"no more writes are taken, and all copies are equal: {all_pods(len(found.spec.members))} may stop")
+    engine.info(f"no more writes are taken, and all copies are equal: {all_pods(len(group.spec.members))} may stop")
 
 
-def _await_whole(doing: _Doing) -> frozenset[Member]:
-    """Wait for all to be in sync, without the Lease: agents may have to heal for that. Who is in the end.
+def _await_in_sync(doing: _Doing) -> frozenset[Member]:
+    """Wait up to `WHOLE_S` seconds for all members to be in sync, and return those that are.
 
-    Errors: Blocked where servers run and no primary answers: what they hold may be on no disk.
+    This runs without the Lease, because the agents may need it for repairs. Raises Blocked if servers are running but
+    no primary is reachable, because their data may not be on any volume.
     """
-    found, every = doing.found, frozenset(doing.found.spec.members)
+    group, all_members = doing.found, frozenset(doing.found.spec.members)
     try:
-        doing.converge(lambda spec, view: plan_pause(spec, view, members=every), WHOLE_S)
+        doing.converge(lambda spec, view: plan_pause(spec, view, members=all_members), WHOLE_S)
     except DeadlineExceeded as error:
-        seen = found.look()
-        if serving_primary(seen.spec, seen.view) is None:
-            _refuse_silent(found)
+        observed = group.look()
+        if serving_primary(observed.spec, observed.view) is None:
+            _refuse_unreachable_primary(group)
         doing.engine.warn(f"it is paused as it is: {error.pending}")
-        return in_sync(seen.spec, seen.view)
-    return every
+        return in_sync(observed.spec, observed.view)
+    return all_members
 
 
-def _refuse_silent(found: LiveGroup) -> None:
+def _refuse_unreachable_primary(found: LiveGroup) -> None:
     running = [fact.pod for fact in pod_facts(found.directory, found.spec.members) if fact.server_runs or fact.lacks]
     if running:
         raise Blocked(
@@ -366,10 +373,10 @@ def _refuse_silent(found: LiveGroup) -> None:
         )
 
 
-def _bring_to_rest(doing: _Doing, members: frozenset[Member], declared: Pausing) -> None:
-    """Hold writes, wait until the copies are equal, and see that the disk takes what comes."""
-    found = doing.found
-    tell_at_rest(found.dialer, among(found.endpoints, members), declared)
+def _quiesce(doing: _Doing, members: frozenset[Member], declared: Pausing) -> None:
+    """Pause writes, wait for the replicas to catch up, and check that the primary's disk is writable."""
+    group = doing.found
+    tell_at_rest(group.dialer, among(group.endpoints, members), declared)
 
     def primaries(spec: ReplicationSpec, view: ReplicationView) -> dict[Member, Endpoint]:
         primary = serving_primary(spec, view)
@@ -377,10 +384,12 @@ def _bring_to_rest(doing: _Doing, members: frozenset[Member], declared: Pausing)
 
     def await_equal() -> dict[Member, Endpoint]:
         view = doing.converge(lambda spec, view: plan_pause(spec, view, members=members, exactly=True), EQUAL_S)
-        return primaries(doing.authority.informed(found.spec), view)
+        return primaries(doing.authority.informed(group.spec), view)
 
-    seen = found.look()
-    hold_until_equal(found.dialer, found.place.instance, primaries(seen.spec, seen.view), await_equal, doing.may_go_on)
-    # Now that nothing is on its way to the replicas, their clients' writes can wait too: whoever stops last may be
-    # given the role by then, and would take writes that no other disk has.
-    refuse_any(hold_writes(found.dialer, among(found.endpoints, members), for_s=HOLD_S))
+    observed = group.look()
+    hold_until_equal(
+        group.dialer, group.place.instance, primaries(observed.spec, observed.view), await_equal, doing.may_go_on
+    )
+    # The replicas have caught up, so writes can be paused on them too. The last one to stop may have been promoted by
+    # then, and would accept writes that no other volume has.
+    refuse_any(hold_writes(group.dialer, among(group.endpoints, members), for_s=HOLD_S))

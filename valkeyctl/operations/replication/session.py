@@ -20,7 +20,10 @@ from valkeyctl.operations.session import api_of, dialer_of
 
 @dataclass(frozen=True)
 class DatasetSession:
-    """One declaration with the ways to its Pods. `spec` says what is declared, and not yet who decides the primary."""
+    """The desired state of a replication group, with the clients that reach its Pods.
+
+    `spec` does not yet include the failover mode's choice of primary; `FailoverMode.informed` adds it.
+    """
 
     declaration: DatasetDeclaration
     api: Api
@@ -32,28 +35,27 @@ class DatasetSession:
 
     @property
     def place(self) -> Place:
-        """Where the instance is."""
+        """Return the instance's location."""
         return self.declaration.place
 
     @property
     def members(self) -> Sequence[Member]:
-        """The declared members."""
+        """Return the desired members."""
         return self.spec.members
 
     @property
     def live_settings(self) -> Mapping[str, str]:
-        """What every running server is to have, as it tells it."""
+        """Return the directives that every running server must have, in the form that `CONFIG GET` returns."""
         return self.declaration.live_settings
 
 
 def open_session(
     declaration: DatasetDeclaration, *, formed: bool, empty: bool, patience_s: float = 0.0
 ) -> DatasetSession:
-    """Reads the credentials, prepares the ways, and finds out which members are leaving.
+    """Read the credentials, create the clients, and find the members that are being removed.
 
-    `empty`: it is known that there was no key when it was last seen.
-
-    Errors: those of the API; SecretMissing.
+    `formed` is whether the instance has ever been Ready, and `empty` whether it had no keys when it was last observed.
+    `patience_s` is as for `api_of`. Raises SecretMissing or another KubeError.
     """
     place = declaration.place
     api = api_of(place, patience_s=patience_s)
@@ -63,7 +65,7 @@ def open_session(
     spec = ReplicationSpec(
         instance=place.instance,
         replicas=declaration.replicas,
-        # None of these is for agents: they act on no consent.
+        # The agents do not get this field: they never accept data loss.
         accept_data_loss=declaration.allow_data_loss,
         formed=formed,
         persistent=declaration.persistent,
@@ -83,7 +85,7 @@ def open_session(
 
 
 def for_agents(declaration: DatasetDeclaration, *, formed: bool) -> DeclaredDataset:
-    """What the agents are told of a declaration. Pure."""
+    """Return the desired state that is published to the agents. Pure."""
     watch = declaration.watch
     return DeclaredDataset(
         owner=declaration.place.owner,
@@ -111,7 +113,7 @@ def for_agents(declaration: DatasetDeclaration, *, formed: bool) -> DeclaredData
 
 
 def declared(declaration: DatasetDeclaration) -> Declared:
-    """What the status ConfigMap says of a declaration. Pure."""
+    """Return the summary of the desired state that is stored in the status ConfigMap. Pure."""
     return Declared(
         shards=1,
         replicas=declaration.replicas,

@@ -49,26 +49,27 @@ from valkeyctl.operations.props import Place
 from valkeyctl.operations.replication.props import DatasetDeclaration
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Who decides which member is the primary: this program, the holder of a Lease, or the Sentinels.
+# A failover mode defines who chooses the primary: `pulumi up` (manual), the primary Lease, or the Sentinels.
 #
-# Each of them tells the planner what is decided, lets nobody be promoted past it, and moves the role its own way.
+# Each mode passes its decision to the planner, prevents promotions that bypass it, and has its own switchover
+# procedure.
 
 DECISION_S = 0.5
-"""How old what is known of a decision may be."""
+"""Maximum age in seconds of a cached decision on the primary."""
 HANDOVER_S = 60.0
-"""How long a role may take to move."""
+"""Timeout in seconds for a switchover."""
 UNLED_TERMS = 3
-"""For so many terms of the Lease nobody may have taken it until `up` says why, or does something about it."""
+"""Lease durations for which the primary may stay undecided before the update explains the wait or intervenes."""
 TOLD_S = 15.0
-"""How long Sentinels may take to monitor a primary that they had no part in."""
-_LOOK_S = 0.2
+"""Seconds to wait for the Sentinels to monitor a primary that was promoted without them."""
+_POLL_S = 0.2
 
 
 Decide = Callable[[ReplicationSpec, ReplicationView], Plan[Action]]
 
 
 class ReconcileCall(Protocol):
-    """One converge of the servers."""
+    """A function that runs the reconcile loop on the servers."""
 
     def __call__(
         self,
@@ -77,16 +78,21 @@ class ReconcileCall(Protocol):
         *,
         wanted: Member | None = None,
     ) -> ReplicationView:
-        """Goes on until `decide` says Done. `wanted`: whom the planner is to give the role to."""
+        """Reconcile until `decide` returns Done, for at most `at_most_s` seconds. `wanted` is the desired primary."""
         ...
 
 
 @dataclass(frozen=True)
 class SwitchoverContext:
-    """What an authority works with.
+    """The callbacks and the deadline that a failover mode gets from its caller.
 
-    `did` keeps a step that was done; `moved` hears who has the role now, as soon as that is sure. `deadline` by the
-    monotonic clock.
+    Attributes:
+        converge: Runs the reconcile loop on the servers.
+        may_go_on: Raises if the update must stop.
+        progress: Receives progress reports.
+        did: Records a completed step.
+        moved: Receives the new primary as soon as it is confirmed.
+        deadline: The caller's deadline, in monotonic time.
     """
 
     converge: ReconcileCall
@@ -97,62 +103,62 @@ class SwitchoverContext:
     deadline: float
 
     def left_s(self, at_most_s: float) -> float:
-        """How long something may take."""
+        """Return the seconds until the deadline, counted as at least one, and capped at `at_most_s`."""
         return min(at_most_s, max(self.deadline - time.monotonic(), 1.0))
 
 
 class FailoverMode(Protocol):
-    """See the module. `recorded`: the ordinal of who was the primary last, as the status tells; None: it doesn't."""
+    """The interface of a failover mode. `recorded` is the last primary's ordinal according to the status, or None."""
 
     recorded: int | None
 
     def informed(self, spec: ReplicationSpec, *, anew: bool = False) -> ReplicationSpec:
-        """The specification with what is decided, as it was known half a second ago at the earliest. Errors: those of
-        the API.
+        """Return `spec` with the mode's decision on the primary, cached for up to `DECISION_S` seconds.
 
-        `anew`: by a word that is asked for now, and that names nobody while it is being decided.
+        `anew` bypasses the cache, and names no primary while the Sentinels are still deciding. Raises KubeError.
         """
         ...
 
     def admit(self, what: Plan[Action]) -> Plan[Action]:
-        """What of a plan is for this program to do. Errors: those of the API."""
+        """Adapt the plan to the failover mode, e.g. replace `Promote` with assigning the Lease. Raises KubeError."""
         ...
 
     def hand_over(self, to: Member, now: Member, means: SwitchoverContext) -> None:
-        """Returns when the role is with that member, and no longer with the one that has it `now`. Errors: Blocked,
-        DeadlineExceeded, those of the API, what `may_go_on` raises.
+        """Switch the primary over from `now` to `to`, and return when `now` is no longer primary.
+
+        Raises Blocked, DeadlineExceeded, KubeError, or the errors of `may_go_on`.
         """
         ...
 
 
 def informed_of(view: ReplicationView, authority: FailoverMode, spec: ReplicationSpec) -> ReplicationSpec:
-    """What is decided, for who changes roles by it and by what was seen. Errors: those of the API.
+    """Return `spec` with a decision on the primary that is fresh enough to change roles in `view`.
 
-    Of two that call themselves the primary one may have been promoted since the last word that is known here: that one
-    would be made a replica again, and what it took would be lost.
+    If two servers report the primary role, one may have been promoted after the cached decision was read. Acting on the
+    cache would demote it and lose its writes, so the decision is read again. Raises KubeError.
     """
-    informed = authority.informed(spec)
-    if informed.decided_elsewhere and len(ReplicationState(informed, view).claimants) > 1:
+    current = authority.informed(spec)
+    if current.decided_elsewhere and len(ReplicationState(current, view).claimants) > 1:
         return authority.informed(spec, anew=True)
-    return informed
+    return current
 
 
 @dataclass
 class ManualMode:
-    """Nobody but `up` promotes."""
+    """The failover mode in which only `pulumi up` promotes a server."""
 
     recorded: int | None = None
 
-    def informed(self, spec: ReplicationSpec, *, anew: bool = False) -> ReplicationSpec:  # noqa: ARG002 - it knows
-        """See Authority."""
+    def informed(self, spec: ReplicationSpec, *, anew: bool = False) -> ReplicationSpec:  # noqa: ARG002 - no cache
+        """Return `spec` with the recorded primary."""
         return replace(spec, last_primary=self.recorded)
 
     def admit(self, what: Plan[Action]) -> Plan[Action]:
-        """See Authority."""
+        """Return the plan unchanged."""
         return what
 
     def hand_over(self, to: Member, now: Member, means: SwitchoverContext) -> None:
-        """See Authority: the server does it, told by its own command."""
+        """Switch over with the server's `FAILOVER` command."""
         means.converge(until_moved(to, now), HANDOVER_S, wanted=to)
         self.recorded = to.ordinal
         means.moved(to)
@@ -160,11 +166,11 @@ class ManualMode:
 
 @dataclass
 class LeaseMode:
-    """The agents promote whoever holds the Lease; as long as nobody has ever held it, this is as where only `up` does.
+    """The failover mode in which the agents promote the holder of the primary Lease.
 
-    The first holder is appointed here, and its own agent promotes it; but one whose agent ignores Leases is promoted
-    here. Where the last holder is gone with writes that nobody else has, the agents wait for it until a person gives
-    them up: `allowDataLoss: true` does.
+    It behaves like `ManualMode` while the Lease has no holder. The update appoints the first holder, whose agent then
+    promotes it; the update itself promotes a member whose agent does not use the Lease. If the last holder is lost with
+    writes that no other member has, the agents wait for it until the user sets `allowDataLoss: true`.
     """
 
     api: Api
@@ -183,37 +189,37 @@ class LeaseMode:
     _asked_at: float = field(default=float("-inf"))
 
     def informed(self, spec: ReplicationSpec, *, anew: bool = False) -> ReplicationSpec:
-        """See Authority."""
+        """Return `spec` with the Lease holder as the decision on the primary."""
         self._may_lose, self._persistent = spec.accept_data_loss, spec.persistent
         if anew or time.monotonic() - self._asked_at >= DECISION_S:
             self._ask()
         return by_holder(spec, self._holder, self.recorded)
 
     def admit(self, what: Plan[Action]) -> Plan[Action]:
-        """See Authority: in the place of promoting a member it is appointed."""
+        """Replace a `Promote` step with appointing that member as the Lease holder."""
         if not isinstance(what, Round):
             return what
         promoted = [step.member for step in what.actions if isinstance(step, Promote)]
         if not promoted:
-            return self._end_waiting(what)
+            return self._resolve_stalled_election(what)
         place = self.place
         self._free()
         if self._holder is None and self._ignores_leases(promoted[0]):
             return what
         appoint(self.api, place.namespace, place.instance, promoted[0], candidates=self.members)
         self._ask()
-        rest = tuple(step for step in what.actions if not isinstance(step, Promote))
+        other_actions = tuple(step for step in what.actions if not isinstance(step, Promote))
         waits = (*what.waits, *(Wait(member, "its agent has made it the primary") for member in promoted))
-        return Round(rest, waits, what.blocked)
+        return Round(other_actions, waits, what.blocked)
 
     def hand_over(self, to: Member, now: Member, means: SwitchoverContext) -> None:
-        """See Authority: the holder's agent does it, which is told by a wish."""
+        """Request the switchover on the Lease, and wait for the holder's agent to perform it."""
         place, lease = self.place, self._ask()
         if lease is not None and self._ignores_leases(now):
             vacate(self.api, place.namespace, lease)
             self._ask()
-        # Where the Lease names that one already, and the servers don't, nobody has kept it: its agents go by another
-        # way of deciding, as after an interrupted change of the architecture.
+        # Switch over directly if the Lease has no holder, or names the target although it is not primary. The latter
+        # means that the agents run another failover mode, as after an interrupted topology change.
         if self._holder in (None, to):
             decide = until_moved(to, now)
             means.converge(
@@ -223,82 +229,96 @@ class LeaseMode:
             means.moved(to)
             return
         until = time.monotonic() + means.left_s(HANDOVER_S)
-        asked: Member | None = None
-        # Until the former holder has let go of it, that one may take writes.
+        requested_of: Member | None = None
+        # The former holder may accept writes until it has finished yielding.
         while self._holder != to or not self._settled:
             means.may_go_on()
             if self._holder not in (None, to) and self._wish != to:
-                # A wish is gone when the holder changes: should another take over meanwhile, or this one take the role
-                # back since the successor wasn't ready, it is told again.
-                asked = self._holder
+                # A change of holder clears the request. Repeat it if another member took over, or if the former holder
+                # took the role back because the target was not ready.
+                requested_of = self._holder
                 wish_for(self.api, place.namespace, place.instance, to)
             if time.monotonic() >= until:
                 drop_wish(self.api, place.namespace, place.instance)
                 raise errors.Blocked(
-                    f"the role didn't move from {asked or now} to {to} in {HANDOVER_S:.0f} s",
+                    f"the role didn't move from {requested_of or now} to {to} in {HANDOVER_S:.0f} s",
                     where=place.instance,
-                    remedy=f"See what the agent of {asked or now} tells: kubectl logs, container agent.",
+                    remedy=f"See what the agent of {requested_of or now} tells: kubectl logs, container agent.",
                 )
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_S)
             self._ask()
         means.did(CompletedStep(f"{now}: hand the primary's role over to {to}"))
         means.moved(to)
 
-    def _end_waiting(self, what: Round[Action]) -> Round[Action]:
-        """Where the agents could have made somebody the primary, and haven't: tell what for, or give that up."""
+    def _resolve_stalled_election(self, what: Round[Action]) -> Round[Action]:
+        """Handle a primary that has been undecided for `UNLED_TERMS` Lease durations.
+
+        Vacate the Lease or abandon its holder if that is allowed. Otherwise explain the wait in the returned plan.
+        """
         undecided = [wait.member for wait in what.waits if wait.reason is WaitReason.PRIMARY_UNDECIDED]
         now = time.monotonic()
         self._unled_since = (self._unled_since or now) if undecided else None
         holder = self._holder
         if self._unled_since is None or holder is None or now - self._unled_since < UNLED_TERMS * self._term_s:
             return what
-        ignoring = [one for one in undecided if self._ignores_leases(one)]
-        is_away = any(one.member == holder and one.reason is not WaitReason.PRIMARY_UNDECIDED for one in what.waits)
-        # A disk that may come back is given up by a person alone.
-        awaits_disk = self._persistent and is_away
-        # For a member that leaves no plan waits: so it isn't known whether it answers.
-        is_back = not is_away and holder in self.members
-        self._free(() if awaits_disk and not self._may_lose else ignoring, is_back=is_back)
+        without_lease_mode = [item for item in undecided if self._ignores_leases(item)]
+        holder_missing = any(
+            item.member == holder and item.reason is not WaitReason.PRIMARY_UNDECIDED for item in what.waits
+        )
+        # Only the user may abandon a volume that could still come back.
+        awaits_volume = self._persistent and holder_missing
+        # No plan waits for a member that is being removed, so it is unknown whether such a holder is reachable.
+        is_back = not holder_missing and holder in self.members
+        self._free(() if awaits_volume and not self._may_lose else without_lease_mode, is_back=is_back)
         if self._holder != holder:
             self._unled_since = None
             return what
-        # By that the agents would promote another one, with less, past an heir that doesn't answer them.
-        if self._may_lose and not ignoring:
+        # Not while a candidate's agent ignores the Lease: the others would skip it and promote one with less data.
+        if self._may_lose and not without_lease_mode:
             give_up(self.api, self.place.namespace, self.place.instance, holder)
             self._unled_since = None
             return what
-        why = (
+        reason = (
             f"{holder} comes back, which may have writes that nobody else has (`allowDataLoss: true` gives those up), "
             "or an agent takes over: each logs what it waits for"
         )
-        waits = (Wait(one.member, why) if one.reason is WaitReason.PRIMARY_UNDECIDED else one for one in what.waits)
+        waits = (
+            Wait(item.member, reason) if item.reason is WaitReason.PRIMARY_UNDECIDED else item for item in what.waits
+        )
         return replace(what, waits=tuple(waits))
 
     def _free(self, ignoring: Sequence[Member] = (), *, is_back: bool = False) -> None:
-        """Take the Lease from a holder by whom nobody else ever gets it: then `up` decides again.
+        """Vacate the Lease if no other member would ever acquire it, so that the update chooses the primary again.
 
-        Its agent ignores Leases. Or it is the only candidate, and gone, and a person does without what it had. Or those
-        who are to be the primary are `ignoring` Leases, and never take it. Nor do they promise a silent holder anything
-        that it could go on by. An only candidate needs no promises: it has to be back (`is_back`), and a replica.
+        This applies in three cases:
+
+        - The holder's agent does not use the Lease.
+        - The holder is the only candidate, its Pod is gone, and `allowDataLoss` is set.
+        - The holder has stopped renewing, and the members that should take over (`ignoring`) do not use the Lease. Such
+          candidates also cannot keep the holder writable in failsafe mode. A holder that is the only candidate does not
+          need them for that, so it must be reachable again as a replica (`is_back`).
         """
         lease = self._ask()
         if lease is None or lease.holder is None:
             return
         holder = lease.holder.member
         is_lost = self._may_lose and lease.candidates <= {holder} and self._is_gone(holder)
-        is_silent = time.monotonic() - self._written_at >= UNLED_TERMS * self._term_s
-        in_vain = is_silent and bool(ignoring) and (is_back or not lease.candidates.isdisjoint(ignoring))
-        if is_lost or in_vain or self._ignores_leases(holder):
-            with suppress(ApiConflict):  # Another one has taken it just now.
+        is_stale = time.monotonic() - self._written_at >= UNLED_TERMS * self._term_s
+        no_taker = is_stale and bool(ignoring) and (is_back or not lease.candidates.isdisjoint(ignoring))
+        if is_lost or no_taker or self._ignores_leases(holder):
+            with suppress(ApiConflict):  # Another member has just acquired the Lease.
                 vacate(self.api, self.place.namespace, lease)
             self._ask()
 
     def _ignores_leases(self, member: Member) -> bool:
-        way = decided_by(Directory(self.api, self.place.namespace, self.place.instance)).get(member)
-        return way is not None and way.ignores_leases
+        mode = decided_by(Directory(self.api, self.place.namespace, self.place.instance)).get(member)
+        return mode is not None and mode.ignores_leases
 
     def _is_gone(self, member: Member) -> bool:
-        """Whether no node has its Pod. On a lost node its server may take writes: an only candidate's have no end."""
+        """Return whether the member has no Pod on any Kubernetes node.
+
+        A Pod on an unreachable node does not count as gone: an only candidate there may accept writes indefinitely.
+        """
         (fact,) = pod_facts(Directory(self.api, self.place.namespace, self.place.instance), [member])
         return not fact.scheduled and not fact.lacks
 
@@ -316,8 +336,10 @@ class LeaseMode:
 
 @dataclass
 class SentinelMode:
-    """The Sentinels promote. Where none of them monitors the dataset yet, this is as where only `up` does; and so it is
-    where they can't decide any more: they are made to stand down.
+    """The failover mode in which the Sentinels promote a server.
+
+    It behaves like `ManualMode` while no Sentinel monitors the group. Sentinels that can no longer fail over are made
+    to stop monitoring it, which has the same effect.
     """
 
     side: SentinelSide
@@ -331,28 +353,30 @@ class SentinelMode:
     _called_for_since: dict[StandDown, float] = field(default_factory=dict[StandDown, float])
 
     def informed(self, spec: ReplicationSpec, *, anew: bool = False) -> ReplicationSpec:
-        """See Authority."""
+        """Return `spec` with the primary that the Sentinels report."""
         if anew or time.monotonic() - self._asked_at >= DECISION_S:
             self._word, self._asked_at = word_of(self.side.spec, self._told()), time.monotonic()
-        word = replace(self._word, decides=False) if self._passed_over else self._word
-        if anew and word.decides and word.is_open:
+        reported = replace(self._word, decides=False) if self._passed_over else self._word
+        if anew and reported.decides and reported.is_open:
             return replace(spec, decided_elsewhere=True, last_primary=None)
-        return by_word(spec, word, self.recorded)
+        return by_word(spec, reported, self.recorded)
 
     def admit(self, what: Plan[Action]) -> Plan[Action]:
-        """See Authority. Where the servers wait for the Sentinels' word, it is seen to that somebody can give it."""
+        """If the plan waits for the Sentinels' decision, make those that cannot reach one stop monitoring."""
         if not isinstance(what, Round) or all(wait.reason is not WaitReason.PRIMARY_UNDECIDED for wait in what.waits):
             return what
-        stuck = [Wait(step.member, f"it has forgotten {step.name}, as it can't fail over") for step in self._relieve()]
-        return replace(what, waits=(*stuck, *what.waits))
+        stand_down_waits = [
+            Wait(step.member, f"it has forgotten {step.name}, as it can't fail over") for step in self._relieve()
+        ]
+        return replace(what, waits=(*stand_down_waits, *what.waits))
 
     def hand_over(self, to: Member, now: Member, means: SwitchoverContext) -> None:
-        """See Authority: a Sentinel leads it, with the servers.
+        """Switch over through a Sentinel.
 
-        But where the Sentinels have yet to hear of a server, as when they join a dataset whose primary is still of the
-        template that lets none of them in, the servers do it by themselves.
+        If no Sentinel knows the servers yet, the servers switch over directly. This happens when Sentinels are added to
+        a group whose primary still runs an old template that does not let them authenticate.
         """
-        if not any(isinstance(one, SentinelView) and one.knows_servers for one in self._told().values()):
+        if not any(isinstance(item, SentinelView) and item.knows_servers for item in self._told().values()):
             self._passed_over = True
             try:
                 means.converge(until_moved(to, now), HANDOVER_S, wanted=to)
@@ -360,23 +384,24 @@ class SentinelMode:
                 self._passed_over = False
             self.recorded = to.ordinal
             means.moved(to)
-            self._tell_of(to, means)
+            self._announce_primary(to, means)
             return
-        self._until(_Switchover, to, means, HANDOVER_S)
+        self._run_until(_Switchover, to, means, HANDOVER_S)
         means.moved(to)
 
     def work(self) -> SentinelWork:
-        """What a converge of the Sentinels is about."""
+        """Return the work item that reconciles the Sentinels."""
         return self._work(SentinelWork, self.side.spec)
 
-    def _tell_of(self, primary: Member, means: SwitchoverContext) -> None:
-        """The role has moved past the Sentinels: whoever starts next asks them whom to follow. What they can't be told
-        now they are told at the end.
+    def _announce_primary(self, primary: Member, means: SwitchoverContext) -> None:
+        """Make the Sentinels monitor a primary that was promoted without them. Starting members ask them for it.
+
+        A failure is ignored, because the end of the update reconciles the Sentinels again.
         """
         with suppress(errors.DeadlineExceeded, errors.Blocked):
-            self._until(_Naming, primary, means, TOLD_S)
+            self._run_until(_Naming, primary, means, TOLD_S)
 
-    def _until(self, kind: type[_Moving], primary: Member, means: SwitchoverContext, at_most_s: float) -> None:
+    def _run_until(self, kind: type[_Moving], primary: Member, means: SwitchoverContext, at_most_s: float) -> None:
         work = self._work(kind, replace(self.side.spec, wanted=primary))
         run_loop(work, deadline_s=means.left_s(at_most_s), progress=means.progress, may_go_on=means.may_go_on)
         self._asked_at = float("-inf")
@@ -386,10 +411,10 @@ class SentinelMode:
         return kind(spec, self.side.directory, self.servers, links, self.side.monitor_as)
 
     def _relieve(self) -> Sequence[StandDown]:
-        """Has Sentinels stand down that the plan has called to for long enough; all that it calls to."""
+        """Execute the `StandDown` steps that have been planned for `sure_in_s` seconds. Return all planned ones."""
         work = self.work()
-        found, now = work.decide(work.look()), time.monotonic()
-        steps = [step for step in found.actions if isinstance(step, StandDown)] if isinstance(found, Round) else []
+        planned, now = work.decide(work.look()), time.monotonic()
+        steps = [step for step in planned.actions if isinstance(step, StandDown)] if isinstance(planned, Round) else []
         self._called_for_since = {step: self._called_for_since.get(step, now) for step in steps}
         due = [step for step, since in self._called_for_since.items() if now - since >= step.sure_in_s]
         if due:
@@ -402,14 +427,15 @@ class SentinelMode:
 
 
 def until_moved(to: Member, former: Member) -> Decide:
-    """The planner, but Done as soon as the role is with who is to have it: the former primary need not be in sync
-    again, since the new one's version may be one that it can't follow.
+    """Return a planner that is Done as soon as `to` is primary and `former` is a replica or unreachable.
+
+    It does not wait for the former primary to synchronize, which it may be unable to do from a newer version.
     """
 
     def decide(spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
-        heir, before = view.nodes.get(to), view.nodes.get(former)
-        settled = heir is not None and heir.role is Role.PRIMARY and heir.handover is SwitchoverState.NONE
-        if settled and (before is None or before.role is Role.REPLICA):
+        target, source = view.nodes.get(to), view.nodes.get(former)
+        settled = target is not None and target.role is Role.PRIMARY and target.handover is SwitchoverState.NONE
+        if settled and (source is None or source.role is Role.REPLICA):
             return Done()
         return plan(spec, view)
 
@@ -427,20 +453,20 @@ def authority_of(
     by_lease: bool,
     recorded: int | None,
 ) -> FailoverMode:
-    """Who decides which member of a dataset is the primary. What is opened is closed with the stack."""
+    """Return the failover mode of a replication group. Its connections close with `stack`."""
     if side is not None:
-        to_servers = stack.enter_context(ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL))
-        to_sentinels = stack.enter_context(ConnectionPool(side.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL))
-        return SentinelMode(side, directory, to_servers, to_sentinels, recorded)
+        server_pool = stack.enter_context(ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL))
+        sentinel_pool = stack.enter_context(ConnectionPool(side.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL))
+        return SentinelMode(side, directory, server_pool, sentinel_pool, recorded)
     return LeaseMode(directory.api, place, members, recorded) if by_lease else ManualMode(recorded)
 
 
 class _Moving(SentinelWork):
-    """Ends as soon as the role is with who is wanted, and `is_over` says so: what else is to be put right can wait."""
+    """Sentinel work that ends once the desired member is primary and `is_over` holds. Other repairs can wait."""
 
     def decide(self, view: SentinelsView) -> Plan[SentinelAction]:
-        k = SentinelState(self.spec, view)
-        if k.live is not None and k.live.member == self.spec.wanted and self.is_over(k):
+        state = SentinelState(self.spec, view)
+        if state.live is not None and state.live.member == self.spec.wanted and self.is_over(state):
             return Done()
         return plan_sentinels(self.spec, view)
 
@@ -449,60 +475,66 @@ class _Moving(SentinelWork):
 
 
 class _Switchover(_Moving):
-    """The Sentinels are done with the handover that one of them leads."""
+    """Sentinel work that ends when the Sentinel-led switchover has finished."""
 
     def is_over(self, k: SentinelState) -> bool:
         return not k.failing_over
 
 
 class _Naming(_Moving):
-    """All Sentinels that answer monitor the new primary."""
+    """Sentinel work that ends when all reachable Sentinels agree on the new primary."""
 
     def is_over(self, k: SentinelState) -> bool:
         return k.agreeing == tuple(k.declared)
 
 
 def agree(sentinels: SentinelMode, means: SwitchoverContext) -> SentinelsView:
-    """Has the Sentinels monitor the primary as declared, know each other, and forget who is gone; the last look.
+    """Reconcile the Sentinels, and return their final observed state.
 
-    Errors: Blocked, DeadlineExceeded, those of the API, what `may_go_on` raises.
+    Afterward they monitor the primary with the desired parameters, know each other, and have forgotten removed members.
+    Raises Blocked, DeadlineExceeded, KubeError, or the errors of `may_go_on`.
     """
     left_s = means.left_s(float("inf"))
     return run_loop(sentinels.work(), deadline_s=left_s, progress=means.progress, may_go_on=means.may_go_on)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# A Lease `<instance>-primary` that names who was the primary before somebody was promoted without it.
+# Cleanup of a stale `<instance>-primary` Lease, which names a former primary after a promotion that bypassed it.
 #
-# Should it decide again, as where a change of the way to fail over is taken back, that one would get the role again,
-# with what it had then. Held by nobody, it is taken by the primary that lives.
+# If Lease failover were enabled again, as when a change of failover mode is reverted, that member would become primary
+# with outdated data. A vacant Lease is acquired by the current primary instead.
 
 
 def free_lease(api: Api, declaration: DatasetDeclaration) -> None:
-    """Has nobody hold it where none is to decide (any more): `up` is about to promote somebody. Idempotent.
+    """Vacate the Lease before the update promotes a server, unless Lease failover is enabled. Idempotent.
 
-    Its holder may have renewed it just now; nobody is promoted before a second look, which tries again. Errors: those
-    of the API.
+    A conflict with a concurrent renewal is ignored: a promotion needs a second observation, which calls this again.
+    Raises KubeError.
     """
     if declaration.automatic_failover_s is None:
         _vacate(api, declaration, None)
 
 
 def free_former_lease(api: Api, declaration: DatasetDeclaration, before: InstanceStatus | None) -> None:
-    """Has nobody hold it where it is to decide again, and agents have made another one the primary meanwhile.
+    """Vacate a stale Lease when Lease failover is enabled again. Idempotent.
 
-    To be called before agents are told that it decides. Idempotent. Errors: those of the API.
+    Call this before the agents receive the new failover mode. Raises KubeError.
     """
-    told, primary = before.declared if before else None, recorded_primary(before)
-    taken_back = declaration.automatic_failover_s is not None and told is not None and told.automatic_failover_s is None
-    if taken_back and primary is not None:
+    previous_spec, primary = before.declared if before else None, recorded_primary(before)
+    lease_reenabled = (
+        declaration.automatic_failover_s is not None
+        and previous_spec is not None
+        and previous_spec.automatic_failover_s is None
+    )
+    if lease_reenabled and primary is not None:
         _vacate(api, declaration, primary)
 
 
 def _vacate(api: Api, declaration: DatasetDeclaration, primary: int | None) -> None:
-    """`primary`: who is known to be it, and may keep the Lease, if its own agent has taken it; None: nobody may.
+    """Vacate the Lease unless the agent of the member with ordinal `primary` acquired it itself.
 
-    One that was given it, and whose agent ignores Leases, never renews it: another would take it, and be promoted.
+    An appointed holder whose agent does not use the Lease never renews it, so another member would acquire it and be
+    promoted. If `primary` is None, any holder is removed.
     """
     place = declaration.place
     lease = read_primacy(api, place.namespace, place.instance)

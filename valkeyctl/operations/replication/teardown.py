@@ -16,21 +16,26 @@ from valkeyctl.operations.replication.props import DatasetDeclaration, declarati
 from valkeyctl.operations.session import api_of
 from valkeyctl.operations.teardown import say_it_goes
 
-_UNKNOWN = "No such master"
+_UNKNOWN_NAME_ERROR = "No such master"
 
 
-class NotForgotten(ValkeyctlError):  # noqa: N818 - reads as what happened
-    """Sentinels that are to forget a dataset couldn't be told: they would fail it over still."""
+class NotForgotten(ValkeyctlError):  # noqa: N818 - named after the event
+    """`SENTINEL REMOVE` did not reach a Sentinel, which could therefore still fail the replication group over."""
 
 
 def forget(
     watch: Watch, declaration: DatasetDeclaration, api: Api, servers: Credentials, *, by_all: bool = False
 ) -> list[str]:
-    """Tells each Sentinel of the set to monitor the name no more; a line for each that did. Idempotent.
+    """Send `SENTINEL REMOVE` to each Sentinel of the set, and return a line for each removal. Idempotent.
 
-    `servers`: how this program signs in at the servers. Errors: NotForgotten, where Sentinels stay and couldn't be told
-    (of those that go with the instance that is no matter) or, `by_all`, where any that is declared couldn't; those of
-    the API.
+    Args:
+        servers: The operator's credentials for the servers.
+        by_all: Whether every desired Sentinel must run and succeed. Otherwise only the running Sentinels of a shared
+            set must, because the instance's own Sentinels are deleted anyway.
+
+    Raises:
+        NotForgotten: A required Sentinel failed.
+        KubeError: A Kubernetes request failed.
     """
     side = former_side_of(watch, declaration.members, api, declaration.place.transport, servers)
     if side is None:
@@ -38,59 +43,60 @@ def forget(
 
     def tell(session: Session) -> bool:
         reply = session.ask([("SENTINEL", "REMOVE", watch.name)])[0]
-        if isinstance(reply, ErrorReply) and _UNKNOWN in reply.what:
+        if isinstance(reply, ErrorReply) and _UNKNOWN_NAME_ERROR in reply.what:
             return False
         if isinstance(reply, ValkeyctlError):
             raise reply
         return True
 
-    with ConnectionPool(side.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as links:
-        told = links.each(side.directory(), tell)
-    failed = {member: outcome.what for member, outcome in told.items() if isinstance(outcome, ValkeyctlError)}
+    with ConnectionPool(side.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
+        outcomes = pool.each(side.directory(), tell)
+    failed = {member: outcome.what for member, outcome in outcomes.items() if isinstance(outcome, ValkeyctlError)}
     if by_all:
-        failed |= {member: "it doesn't run" for member in side.spec.declared if member not in told}
+        failed |= {member: "it doesn't run" for member in side.spec.declared if member not in outcomes}
     if failed and (by_all or not watch.own):
-        member, why = min(failed.items())
+        member, reason = min(failed.items())
         raise NotForgotten(
-            f"{member} couldn't be told to monitor {watch.name} no more: {why}",
+            f"{member} couldn't be told to monitor {watch.name} no more: {reason}",
             where=declaration.place.instance,
             remedy="See that all Sentinels answer, and run it again.",
         )
-    return [f"{member}: monitor {watch.name} no more" for member, outcome in told.items() if outcome is True]
+    return [f"{member}: monitor {watch.name} no more" for member, outcome in outcomes.items() if outcome is True]
 
 
 def dismiss_former(
     declaration: DatasetDeclaration, before: InstanceStatus | None, api: Api, servers: Credentials
 ) -> list[str]:
-    """Has the Sentinels forget the dataset that watched it until now, where others or none are to; a line for each.
+    """Remove the group from its previous Sentinels if the set changes, and return a line for each removal.
 
-    The status knows them as well as Pulumi's state, which learns nothing from an `up` that was killed. And those that
-    it comes to forget what they know of an earlier time, as where a change is taken back: they would fail over from a
-    primary that lives, and lets them in later than its replicas do. Errors: see `forget`; StatusNotBelieved.
+    The previous set is taken from the status as well as from Pulumi's state, which misses a killed update. The new set
+    is cleared too, because it may have stale state, as when a change is reverted. With that state it could fail over a
+    healthy primary that accepts its credentials later than the replicas do. Raises StatusNotBelieved or the errors of
+    `forget`.
     """
-    told = before.declared if before else None
+    previous_spec = before.declared if before else None
     place = declaration.place
-    watching = watch_in_status(told.sentinel if told else None, place.namespace, place.instance)
-    known, new = (declaration.former_watch, watching), declaration.watch
-    former = [one for one in known if one is not None and not one.is_same_set(new)]
+    recorded_watch = watch_in_status(previous_spec.sentinel if previous_spec else None, place.namespace, place.instance)
+    previous_watches, new = (declaration.former_watch, recorded_watch), declaration.watch
+    former = [watch for watch in previous_watches if watch is not None and not watch.is_same_set(new)]
     if len(former) > 1 and former[0].is_same_set(former[1]):
         former.pop()
-    done: list[str] = []
-    # First: should one of them not answer, it is watched as before.
-    if told is not None and new is not None and not new.is_same_set(watching):
-        done += forget(new, declaration, api, servers, by_all=True)
-    return [*done, *(line for one in former for line in forget(one, declaration, api, servers))]
+    lines: list[str] = []
+    # Clear the new set first. If that fails, the previous set still monitors the group.
+    if previous_spec is not None and new is not None and not new.is_same_set(recorded_watch):
+        lines += forget(new, declaration, api, servers, by_all=True)
+    return [*lines, *(line for watch in former for line in forget(watch, declaration, api, servers))]
 
 
 def leave_at_rest(declaration: DatasetDeclaration, status: InstanceStatus, api: Api, engine: Engine) -> None:
-    """Has Sentinels that stay forget a dataset whose last Pod has gone. Never fails: what can't be told is warned of.
+    """Remove a paused group from its shared Sentinels, after its last Pod is gone. A failure is only a warning.
 
-    They would ask on at its former addresses, where a server of another instance that they watch may be by now: that
-    lets them in, and they would fail it over. `up` has them monitor again when the Pods are back.
+    The Sentinels would keep polling the old addresses, which a server of another monitored instance may reuse. That
+    server would accept their credentials, and they would fail it over. Resuming registers the group again.
     """
-    place, told = declaration.place, status.declared
+    place, recorded_spec = declaration.place, status.declared
     try:
-        watch = watch_in_status(told.sentinel if told else None, place.namespace, place.instance)
+        watch = watch_in_status(recorded_spec.sentinel if recorded_spec else None, place.namespace, place.instance)
         if watch is not None and not watch.own:
             servers = read_credentials(api, place.namespace, declaration.credentials, instance=place.instance)
             forget(watch, declaration, api, servers)
@@ -99,7 +105,10 @@ def leave_at_rest(declaration: DatasetDeclaration, status: InstanceStatus, api: 
 
 
 def take_leave(props: Props, engine: Engine, urn: str) -> None:
-    """Says that the whole instance goes; Sentinels that stay forget it. Errors: see `say_it_goes`."""
+    """Mark the instance as being deleted, and remove it from its shared Sentinels.
+
+    Raises the errors of `say_it_goes`. A failure to reach the Sentinels is only a warning.
+    """
     declaration = declaration_of(props)
     place, watch = declaration.place, declaration.watch
     say_it_goes(place, urn)

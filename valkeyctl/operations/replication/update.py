@@ -55,20 +55,27 @@ from valkeyctl.operations.rollout_plan import states
 from valkeyctl.operations.session import api_of, hold_for_up
 
 PATIENCE_S = 15.0
-"""How long an API server that doesn't answer is put up with in the middle of the work."""
+"""Seconds for which requests are retried when the API server stops responding during an update."""
 LAST_LOOKS, LAST_LOOKS_EVERY_S = 5, 1.0
-"""How often all is looked at again before `up` says that it isn't Ready, although it has just been."""
+"""The number of retries of the final observation if it is not Ready, and the seconds between them."""
 ENDPOINTS_TRIES = 5
-"""How often endpoints are written anew where agents write them at the same time."""
+"""Maximum attempts to write the EndpointSlices when agents write them concurrently."""
 
 
 def run(
     declaration: DatasetDeclaration, engine: Engine, tell: Callable[[str], None], *, formed: bool = False
 ) -> dict[str, Any]:
-    """Makes the dataset what is declared, and returns the outputs. Idempotent and resumable.
+    """Reconcile the replication group to the desired state, and return the outputs. Idempotent and resumable.
 
-    `tell` takes progress lines. `formed`: Pulumi's state knows that the instance was Ready once; the status, which
-    knows it too, may have been deleted. Errors: LeaseHeld, ConvergeFailed, those of the API.
+    Args:
+        tell: Receives progress lines.
+        formed: Whether Pulumi's state records that the instance has been Ready. The status ConfigMap records this too,
+            but may have been deleted.
+
+    Raises:
+        LeaseHeld: Another process holds the instance's Lease.
+        ConvergeFailed: The desired state was not reached.
+        KubeError: A Kubernetes request failed.
     """
     deadline = time.monotonic() + declaration.timeout_s
     place = declaration.place
@@ -76,17 +83,17 @@ def run(
     api = api_of(place, patience_s=PATIENCE_S)
     with ExitStack() as stack:
         lease = stack.enter_context(hold_for_up(api, place, engine, tell))
-        # Read under the Lease: whoever held it until now may have formed the instance, or moved the role.
-        before = read_status(api, place.namespace, place.instance)
-        # One that is being destroyed has lost its topology, and Pulumi's state may not get it back.
-        finished = formed or bool(before and before.finished and not before.destroying)
-        formed = formed or bool(before and before.formed)
-        empty = bool(before and before.empty)
+        # Read under the Lease: the previous holder may have formed the instance or changed the primary.
+        previous = read_status(api, place.namespace, place.instance)
+        # An interrupted destroy has deleted the `PrimaryAssignment`, which may not return to Pulumi's state.
+        finished = formed or bool(previous and previous.finished and not previous.destroying)
+        formed = formed or bool(previous and previous.formed)
+        empty = bool(previous and previous.empty)
         session = open_session(declaration, formed=formed, empty=empty, patience_s=PATIENCE_S)
         recorder = Recorder(api, place.namespace, place.instance, session.directory.workloads())
-        account = ProgressReporter(api, place, engine, tell, recorder, Deadline(deadline))
-        # Until the work begins, what was true of the instance stays: the status knows who watches it.
-        account.status = before or account.status
+        reporter = ProgressReporter(api, place, engine, tell, recorder, Deadline(deadline))
+        # A failure before `begin` must preserve the old status, which records the monitoring Sentinels.
+        reporter.status = previous or reporter.status
         authority = authority_of(
             session.directory,
             place,
@@ -95,20 +102,20 @@ def run(
             stack,
             side=session.sentinels,
             by_lease=declaration.automatic_failover_s is not None,
-            recorded=recorded_primary(before),
+            recorded=recorded_primary(previous),
         )
-        work = _Work(session, engine, lease, account, authority, deadline)
+        work = _Work(session, engine, lease, reporter, authority, deadline)
         try:
-            # Before the status says who watches it from now on, and before anything moves.
-            dismissed = dismiss_former(declaration, before, api, session.credentials)
-            free_former_lease(api, declaration, before)
-            account.begin(before, declared(declaration), formed=formed, finished=finished)
-            account.keep([CompletedStep(line) for line in dismissed])
+            # These must run before the status names the new Sentinels, and before any role changes.
+            removals = dismiss_former(declaration, previous, api, session.credentials)
+            free_former_lease(api, declaration, previous)
+            reporter.begin(previous, declared(declaration), formed=formed, finished=finished)
+            reporter.keep([CompletedStep(line) for line in removals])
             work.prepare(formed=formed)
             drop_former_fields(api, place.namespace, session.directory.workloads())
-            account.keep(put_back_sizes(session.directory, session.spec.members))
-            account.keep(put_back_labels(api, pod_facts(session.directory, session.spec.everybody)))
-            work.bring_about(before, finished=finished)
+            reporter.keep(put_back_sizes(session.directory, session.spec.members))
+            reporter.keep(put_back_labels(api, pod_facts(session.directory, session.spec.everybody)))
+            work.bring_about(previous, finished=finished)
             warnings = await_settings(session, deadline=deadline, tell=tell, may_go_on=work.may_go_on)
             for line in warnings:
                 engine.warn(line)
@@ -134,22 +141,22 @@ class _Work:
     _moved: bool = False
 
     def __post_init__(self) -> None:
-        session, account = self.session, self.account
-        self.guide = EndpointUpdater(session.api, session.place.namespace, session.place.instance, account.tell)
-        self.watch = PodWatch(session.directory, lambda line: account.tell(f"{self.pods.progress}{line}"))
-        hands = RolloutContext(
+        session, reporter = self.session, self.account
+        self.guide = EndpointUpdater(session.api, session.place.namespace, session.place.instance, reporter.tell)
+        self.watch = PodWatch(session.directory, lambda line: reporter.tell(f"{self.pods.progress}{line}"))
+        context = RolloutContext(
             may_go_on=self.may_go_on,
-            did=lambda step: account.keep((step,)),
+            did=lambda step: reporter.keep((step,)),
             warn=self.engine.warn,
-            tell=account.tell,
+            tell=reporter.tell,
             replaced=self.watch.patience.forget,
-            deadline=account.deadline,
+            deadline=reporter.deadline,
         )
         self.pods = PodReplacer(
-            session.api, session.place, session.directory, session.spec.members, session.spec.leaving, hands
+            session.api, session.place, session.directory, session.spec.members, session.spec.leaving, context
         )
         self.means = SwitchoverContext(
-            self.converge, self.may_go_on, self.progress, hands.did, self.moved, self.deadline
+            self.converge, self.may_go_on, self.progress, context.did, self.moved, self.deadline
         )
         self.roll = Rollout(
             session.spec,
@@ -160,47 +167,47 @@ class _Work:
             self.means,
         )
 
-    # --- before and during -------------------------------------------------------------------------------------------
+    # --- Reconciliation ----------------------------------------------------------------------------------------------
 
     def prepare(self, *, formed: bool) -> None:
-        """Makes what agents write into, and says to them what is declared: from now on they go towards it, should this
-        run not get there.
+        """Create the EndpointSlices and any primary Lease, and publish the desired state to the agents.
 
-        Errors: those of the API; what is declared must not differ from what they are told.
+        The agents continue toward that state if this run does not finish. Raises KubeError: the update must not
+        continue while the agents have a different spec.
         """
         declaration, place = self.session.declaration, self.session.place
         api, namespace, instance, owner = self.session.api, place.namespace, place.instance, place.owner
         ensure_endpoints(api, namespace, instance, owner, architecture=declaration.architecture)
         if declaration.automatic_failover_s is not None:
             ensure_primacy(api, namespace, instance, owner, duration_s=declaration.automatic_failover_s)
-            # Left by a run that was killed: it would be carried out whenever that member is in sync again.
+            # A switchover request left by a killed run would fire as soon as its target is in sync again.
             drop_wish(api, namespace, instance)
-        self._tell_agents(formed=formed)
+        self._publish_desired_state(formed=formed)
 
-    def _tell_agents(self, *, formed: bool) -> None:
+    def _publish_desired_state(self, *, formed: bool) -> None:
         declaration = self.session.declaration
         write_declared_dataset(self.session.api, self.session.place.namespace, for_agents(declaration, formed=formed))
 
     def bring_about(self, before: InstanceStatus | None, *, finished: bool) -> None:
-        """Makes servers, Pods and Sentinels what is declared, and moves the role to where it is to be, last of all."""
-        asked = self._asked(before)
-        if asked is not None and asked.to is not None and finished:
-            self.roll.wish = asked.to  # A roll gives the role to nobody else before.
+        """Reconcile the servers, Pods and Sentinels, and finally switch over to the desired primary."""
+        switchover = self._pending_switchover(before)
+        if switchover is not None and switchover.to is not None and finished:
+            self.roll.wish = switchover.to  # Make the rollout promote the requested target directly.
         view = self.roll.run()
         self._write_endpoints(view)
-        self._agree()
-        view = self._place_role(view, before, finished=finished)
-        self._agree()
-        # The Sentinels take their time: whoever was the primary before may have handed over since.
+        self._reconcile_sentinels()
+        view = self._place_primary(view, before, finished=finished)
+        self._reconcile_sentinels()
+        # Observe again: the primary may have changed while the Sentinels were reconciled.
         self._write_endpoints(self.converge(self.roll.decide))
         if self.session.declaration.automatic_failover_s is None:
-            # Whoever holds it is nobody's concern any more, and would be a false one if it were ever asked for again.
+            # The Lease is unused now, and its holder would be stale if Lease failover were enabled again.
             remove_primacy(self.session.api, self.session.place.namespace, self.session.place.instance)
 
     def converge(
         self, decide: Decide, at_most_s: float = float("inf"), *, wanted: Member | None = None
     ) -> ReplicationView:
-        """One converge of the servers, within what is left of the time."""
+        """Run the reconcile loop on the servers for at most `at_most_s` seconds, within the update's deadline."""
         spec = self.session.spec if wanted is None else replace(self.session.spec, primary=wanted.ordinal)
         return converge(
             spec,
@@ -213,65 +220,66 @@ class _Work:
         )
 
     def _decide(self, decide: Decide, spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
-        """The planner's word; what it saw is kept, so that `may_go_on` knows who doesn't answer."""
+        """Plan one pass under the failover mode, and keep the view so that `may_go_on` can find unreachable members."""
         self._seen = view
         self.watch.patience.answered(view.nodes)
-        informed = informed_of(view, self.authority, spec)
-        primary = settled_primary(ReplicationState(informed, view))
+        current = informed_of(view, self.authority, spec)
+        primary = settled_primary(ReplicationState(current, view))
         if primary is not None and primary.ordinal != self.authority.recorded:
-            self._keep_in_mind(primary)
-        # At once, whatever is to be waited for after that: a member may be away for long.
-        self.guide.follow(informed, view)
-        what = self.authority.admit(decide(informed, view))
-        if isinstance(what, Round) and any(isinstance(step, Promote) for step in what.actions):
+            self._record_primary(primary)
+        # Update the endpoints now, because the rest of the plan may wait a long time for a missing member.
+        self.guide.follow(current, view)
+        planned = self.authority.admit(decide(current, view))
+        if isinstance(planned, Round) and any(isinstance(step, Promote) for step in planned.actions):
             free_lease(self.session.api, self.session.declaration)
-        return what
+        return planned
 
     def may_go_on(self) -> None:
-        """Raises where the work must stop: pulumi is gone, the Lease is lost, or Pods are stuck for good."""
+        """Raise if the Pulumi CLI has exited, the Lease is lost, or a Pod is permanently stuck."""
         self.engine.require()
         self.lease.check()
-        if (seen := self._seen) is not None:
-            missing = {member: one.for_s for member, one in seen.missing.items()}
+        if (view := self._seen) is not None:
+            missing = {member: entry.for_s for member, entry in view.missing.items()}
             spec = self.session.spec
             self.watch.look(missing.values(), spec.everybody, lambda: missing, spec.leaving)
 
     def progress(self, now: Progress) -> None:
-        """Shows a line, and keeps each step that was done: in the output, in Events, in the status."""
-        # A step of a roll isn't the end: there is more to do.
+        """Report progress and completed steps."""
+        # A Ready group between two rollout steps is not the end of the update.
         self.account.progress(now, self.pods.progress, more_to_do=bool(self.pods.outdated))
 
     def moved(self, to: Member) -> None:
-        """Leads writers to who has the role now, and keeps in mind who that is. What can't be written now is, at the
-        end.
+        """Record the new primary, and point the primary Service at it.
+
+        A failed EndpointSlice write is ignored, because the end of the update repeats it.
         """
         self._moved = True
-        self._keep_in_mind(to)
+        self._record_primary(to)
         place = self.session.place
         with suppress(KubeError):
             endpoint = self.session.directory().get(to)
             if endpoint is not None:
                 write_endpoints(self.session.api, place.namespace, place.instance, Wanted(rw=(endpoint,)))
 
-    def _keep_in_mind(self, primary: Member) -> None:
-        """For this `up` and the next: the former primary may come back any time, and take itself for it still."""
+    def _record_primary(self, primary: Member) -> None:
+        """Record the primary for this and later updates: the former one may return and still claim the role."""
         self.authority.recorded = primary.ordinal
         pod = pod_name(self.session.place.instance, primary)
         self.account.status = replace(self.account.status, primaries={"s0": pod})
         self.account.write()
 
-    def _agree(self) -> None:
+    def _reconcile_sentinels(self) -> None:
         if isinstance(self.authority, SentinelMode):
             agree(self.authority, self.means)
 
     def _write_endpoints(self, view: ReplicationView) -> None:
-        """Agents write them, too, as soon as the role moves: who is refused looks again."""
+        """Write the EndpointSlices. Agents write them too when the role moves, so observe again after a conflict."""
         api, place, spec = self.session.api, self.session.place, self.session.spec
         for attempt in range(ENDPOINTS_TRIES):
             endpoints = self.session.directory()
-            what = wanted_endpoints(self.authority.informed(spec), view, endpoints)
+            wanted = wanted_endpoints(self.authority.informed(spec), view, endpoints)
             try:
-                for line in write_endpoints(api, place.namespace, place.instance, what):
+                for line in write_endpoints(api, place.namespace, place.instance, wanted):
                     self.account.keep((CompletedStep(f"endpoints of {line}"),))
             except ApiConflict:
                 if attempt == ENDPOINTS_TRIES - 1:
@@ -280,39 +288,47 @@ class _Work:
             else:
                 return
 
-    def _asked(self, before: InstanceStatus | None) -> SwitchoverSpec | None:
-        """The handover that is declared and wasn't done yet."""
-        asked = self.session.declaration.handover
-        return None if asked is None or (before is not None and before.handed_over == asked.token) else asked
+    def _pending_switchover(self, before: InstanceStatus | None) -> SwitchoverSpec | None:
+        """Return the requested switchover, unless the status shows that it is already done."""
+        switchover = self.session.declaration.handover
+        return (
+            None
+            if switchover is None or (before is not None and before.handed_over == switchover.token)
+            else switchover
+        )
 
-    def _place_role(self, view: ReplicationView, before: InstanceStatus | None, *, finished: bool) -> ReplicationView:
-        """Moves the role to where a person wants it: for good, or once."""
-        asked = self._asked(before)
-        # With the first `up` nothing is handed over: who begins is its choice anyway.
-        once = asked if finished else None
-        informed = self.authority.informed(self.session.spec)
-        now = serving_primary(informed, view)
-        if once is not None and once.to is None and self._moved and before and now is not None:
-            # A roll has moved the role away from whom it was to leave. It needn't go back there.
-            was = before.primaries.get("s0")
-            once = None if pod_name(self.session.place.instance, now) != was else once
-        to = self._wanted(view, now, once.to if once else None, anybody=once is not None and once.to is None)
-        if to is not None and now is not None and to != now:
-            self._await_room(view, now, to)
-            self.authority.hand_over(to, now, self.means)
-            # At once: should this run end before all is right again, the next one is to do it no second time.
-            self._keep_done(asked)
+    def _place_primary(
+        self, view: ReplicationView, before: InstanceStatus | None, *, finished: bool
+    ) -> ReplicationView:
+        """Switch over to the pinned primary or the target of a pending request, and return the observed state."""
+        switchover = self._pending_switchover(before)
+        # The first update performs no switchover, because it chooses the initial primary itself.
+        pending = switchover if finished else None
+        current = self.authority.informed(self.session.spec)
+        primary = serving_primary(current, view)
+        if pending is not None and pending.to is None and self._moved and before and primary is not None:
+            # If the rollout has already moved the role off the original primary, the request is satisfied.
+            previous_pod = before.primaries.get("s0")
+            pending = None if pod_name(self.session.place.instance, primary) != previous_pod else pending
+        to = self._switchover_target(
+            view, primary, pending.to if pending else None, anybody=pending is not None and pending.to is None
+        )
+        if to is not None and primary is not None and to != primary:
+            self._await_writable_disk(view, primary, to)
+            self.authority.hand_over(to, primary, self.means)
+            # Record it immediately, so that the next update does not repeat it if this one fails later.
+            self._record_switchover(switchover)
             return self.converge(self.roll.decide)
-        self._keep_done(asked)
+        self._record_switchover(switchover)
         return view
 
-    def _keep_done(self, asked: SwitchoverSpec | None) -> None:
+    def _record_switchover(self, asked: SwitchoverSpec | None) -> None:
         if asked is not None:
             self.account.status = replace(self.account.status, handed_over=asked.token)
             self.account.write()
 
-    def _await_room(self, view: ReplicationView, now: Member, to: Member) -> None:
-        """Returns once who is to have the role can write to its disk: its volume may be growing. Errors: Blocked."""
+    def _await_writable_disk(self, view: ReplicationView, now: Member, to: Member) -> None:
+        """Wait until the target can write to its volume, which may still be growing. Raises Blocked on timeout."""
         until = time.monotonic() + self.means.left_s(HANDOVER_S)
         while trouble := disk_in_the_way(view, now, to):
             if time.monotonic() >= until:
@@ -324,59 +340,63 @@ class _Work:
             time.sleep(LAST_LOOKS_EVERY_S)
             view = self.converge(self.roll.decide)
 
-    def _wanted(self, view: ReplicationView, now: Member | None, once: int | None, *, anybody: bool) -> Member | None:
-        wish = self.session.declaration.primary
-        if anybody and wish is None:
-            k = ReplicationState(self.authority.informed(self.session.spec), view)
-            primary = decide_primary(k).primary
-            heir = heir_of(k, primary) if primary is not None else None
-            if heir is None:
+    def _switchover_target(
+        self, view: ReplicationView, now: Member | None, once: int | None, *, anybody: bool
+    ) -> Member | None:
+        pinned = self.session.declaration.primary
+        if anybody and pinned is None:
+            state = ReplicationState(self.authority.informed(self.session.spec), view)
+            primary = decide_primary(state).primary
+            candidate = heir_of(state, primary) if primary is not None else None
+            if candidate is None:
                 raise Blocked(
                     f"no replica can take the role of {now} over",
                     where=self.session.place.instance,
                     remedy="Declare a replica first, and wait for it to be in sync.",
                 )
-            return heir
-        ordinal = wish if wish is not None else once
+            return candidate
+        ordinal = pinned if pinned is not None else once
         return None if ordinal is None else Member(0, ordinal)
 
-    # --- after -------------------------------------------------------------------------------------------------------
+    # --- Results -----------------------------------------------------------------------------------------------------
 
     def succeeded(self) -> dict[str, Any]:
-        """Writes down the good end, and returns the outputs."""
-        seen = self._look_until_ready()
+        """Record the success in the status, and return the resource's outputs."""
+        observed = self._observe_until_ready()
         facts = self.watch.facts(self.session.spec.members)
-        conditions = self._record(seen, facts, formed=True)
-        for one in conditions:
-            if one.type == DISKS and one.status is Status.FALSE:
-                self.engine.warn(one.message)
-        self.account.end_well(seen.report.phase, self._summary(seen))
+        conditions = self._record(observed, facts, formed=True)
+        for condition in conditions:
+            if condition.type == DISKS and condition.status is Status.FALSE:
+                self.engine.warn(condition.message)
+        self.account.end_well(observed.report.phase, self._summary(observed))
         if not self.session.spec.formed:
-            self._tell_agents(formed=True)
-        return {**outputs_of(self.session.declaration, seen.report, conditions), "formed": True}
+            self._publish_desired_state(formed=True)
+        return {**outputs_of(self.session.declaration, observed.report, conditions), "formed": True}
 
     def failed(self, error: ValkeyctlError) -> ValkeyctlError:
-        """Writes down the bad end, and returns what the user gets to read."""
+        """Record the failure in the status, and return the error to show to the user."""
         spec = self.session.spec
-        facts, every = self.watch.facts(spec.members), self.watch.facts(spec.everybody)
+        facts, all_facts = self.watch.facts(spec.members), self.watch.facts(spec.everybody)
         try:
-            seen = self._look()
+            observed = self._observe()
         except ValkeyctlError:
-            return self.account.end_badly(error, Phase.UNREACHABLE, every)
-        self._record(seen, facts, formed=self.account.status.formed)
-        return self.account.end_badly(error, seen.report.given_up, every, at_risk(seen.spec, seen.view, states(facts)))
+            return self.account.end_badly(error, Phase.UNREACHABLE, all_facts)
+        self._record(observed, facts, formed=self.account.status.formed)
+        return self.account.end_badly(
+            error, observed.report.given_up, all_facts, at_risk(observed.spec, observed.view, states(facts))
+        )
 
-    def _look_until_ready(self) -> ReplicationObservation:
-        """All was as declared a moment ago: whoever isn't heard now is busy, or the way to it is."""
-        seen = self._look()
+    def _observe_until_ready(self) -> ReplicationObservation:
+        """Observe, and retry briefly unless Ready. The group has just converged, so a timeout is likely transient."""
+        observed = self._observe()
         for _ in range(LAST_LOOKS):
-            if seen.report.phase is Phase.READY:
+            if observed.report.phase is Phase.READY:
                 break
             time.sleep(LAST_LOOKS_EVERY_S)
-            seen = self._look()
-        return seen
+            observed = self._observe()
+        return observed
 
-    def _look(self) -> ReplicationObservation:
+    def _observe(self) -> ReplicationObservation:
         session, declaration = self.session, self.session.declaration
         return look_at(
             session.spec,
@@ -389,21 +409,21 @@ class _Work:
         )
 
     def _record(self, seen: ReplicationObservation, facts: list[PodFacts], *, formed: bool) -> tuple[Condition, ...]:
-        found = seen.report
-        conditions = (*found.conditions, *(pod_conditions(facts) if facts else ()))
+        health = seen.report
+        conditions = (*health.conditions, *(pod_conditions(facts) if facts else ()))
         self.account.record(
-            found.phase,
+            health.phase,
             conditions,
             formed=formed,
-            # Who was the primary is not forgotten because nobody is at the moment.
-            primaries=found.primaries or self.account.status.primaries,
-            server_version=found.server_version,
+            # Keep the last known primary while there is none.
+            primaries=health.primaries or self.account.status.primaries,
+            server_version=health.server_version,
             empty=self._is_empty(seen),
         )
         return conditions
 
     def _is_empty(self, seen: ReplicationObservation) -> bool:
-        """Whether there is no key; what was known of that, where not all is right: a disk may have lost them."""
+        """Return whether no server has keys. Unless Ready, keep the old value, because a volume may have lost them."""
         if seen.report.phase is not Phase.READY:
             return self.account.status.empty
         return not any(node.keys for node in seen.view.nodes.values())
@@ -418,6 +438,6 @@ class _Work:
 
 
 def disk_in_the_way(view: ReplicationView, now: Member, to: Member) -> str:
-    """Why a member would refuse the writes that the primary takes now; "" where it would take them. Pure."""
-    heir, primary = view.nodes.get(to), view.nodes.get(now)
-    return "" if heir is None else trouble_of_heir(heir.disk_trouble, primary.disk_trouble if primary else "")
+    """Return the disk problem that would make `to` reject writes that `now` accepts, or "" if there is none. Pure."""
+    candidate, primary = view.nodes.get(to), view.nodes.get(now)
+    return "" if candidate is None else trouble_of_heir(candidate.disk_trouble, primary.disk_trouble if primary else "")
