@@ -1,1 +1,1 @@
-"""What `pulumi up` does to an instance. Imports no Pulumi: the providers call in here."""
+"""The operations that `pulumi up` performs on an instance. The providers call them; they do not import Pulumi."""

@@ -35,19 +35,19 @@ from valkeyctl.operations.props import Place
 from valkeyctl.operations.session import api_of
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Whether a server starts with given settings: one is started for a moment, in a Pod of its own, and stopped again.
+# The dry-run Job, which starts a server with the given directives and stops it again.
 #
-# A Job makes the Pod, so that Kubernetes clears up where whoever asked was killed.
+# A Job is used instead of a bare Pod so that Kubernetes cleans up if the update is killed.
 
-#: So long the Pod is waited for: enough to pull the image, and no more than an `up` can do without.
+#: Seconds to wait for the dry-run Pod: long enough to pull the image without delaying the update too much.
 DRY_RUN_TIMEOUT_S = 30.0
 _POLL_S = 0.15
-#: Kubernetes ends and removes what nobody waits for any more.
-_LEFT_ALONE_S = 60
-#: What a container exits with that was killed, or whose command isn't there: no word of the server.
-_NO_WORD = 125
-#: Only the server's own process counts: it ends by itself where it refuses its file, else once it is told to. Nobody
-#: reaches it from outside.
+#: Seconds after which Kubernetes stops an abandoned Job, and after which it deletes a finished one.
+_JOB_TTL_S = 60
+#: Exit codes from this value up mean that the container was killed or its command did not run.
+_FIRST_RUNTIME_EXIT_CODE = 125
+#: The container's exit code is the server's own. The server exits with an error if it rejects the file, and otherwise
+#: on `SHUTDOWN NOSAVE`. It listens only on a Unix socket, so no client can reach it.
 _SCRIPT = """printf '%s' "$SETTINGS" >valkey.conf
 (while kill -0 $$ && ! valkey-cli -s ./socket shutdown nosave; do sleep 0.1; done) >/dev/null 2>&1 &
 exec valkey-server valkey.conf --port 0 --unixsocket ./socket
@@ -56,9 +56,9 @@ exec valkey-server valkey.conf --port 0 --unixsocket ./socket
 
 @dataclass(frozen=True)
 class DryRun:
-    """What is tried: `image` with `text`, the server's file, for an instance of `owner`.
+    """A dry run of `image` with `text` as its `valkey.conf`.
 
-    `placement`: what the Pod says beside, so that it finds a node and its image where the instance's own do.
+    `placement` holds extra Pod spec fields, so that the Pod is scheduled and pulls its image like the instance's Pods.
     """
 
     namespace: str
@@ -71,17 +71,20 @@ class DryRun:
 
 @dataclass(frozen=True)
 class Outcome:
-    """`refusal`: the server's own words, "" where it started. `untried`: why it couldn't be asked, "" where it was."""
+    """The result of a dry run. Both fields are "" if the server started.
+
+    `refusal` is the server's error message. `untried` is the reason why the dry run could not be performed.
+    """
 
     refusal: str = ""
     untried: str = ""
 
 
 def start_once(api: Api, trial: DryRun, tell: Callable[[str], None]) -> Outcome:
-    """Starts a server of the image with the file, alone and without data, and stops it again.
+    """Start an empty, isolated server in a Job, return the outcome, and delete the Job.
 
-    Leaves nothing behind. Never raises for what the API server refuses: that is `untried`. `tell` is called again and
-    again while the Pod is waited for, and may raise to end that.
+    A Kubernetes error is returned in `Outcome.untried` instead of raised. `tell` is called on every poll, and may raise
+    to abort the wait.
     """
     name = f"{trial.instance}-trial-{secrets.token_hex(3)}"
     jobs = path_of("batch/v1", "jobs", trial.namespace)
@@ -94,33 +97,33 @@ def start_once(api: Api, trial: DryRun, tell: Callable[[str], None]) -> Outcome:
     except KubeError as error:
         return Outcome(untried=error.what)
     finally:
-        with suppress(KubeError):  # it goes by itself a minute later
+        with suppress(KubeError):  # The Job's TTL removes it otherwise.
             api.delete(f"{jobs}/{name}")
 
 
 def _wait(api: Api, trial: DryRun, name: str, tell: Callable[[str], None]) -> Outcome:
     pods, query = path_of("v1", "pods", trial.namespace), {"labelSelector": f"batch.kubernetes.io/job-name={name}"}
-    deadline, seen = time.monotonic() + DRY_RUN_TIMEOUT_S, "no Pod was made for it"
+    deadline, reason = time.monotonic() + DRY_RUN_TIMEOUT_S, "no Pod was made for it"
     while time.monotonic() < deadline:
         tell(f"trying the settings on a server of {trial.image}")
         for pod in api.items(pods, query):
             outcome = judge(pod)
             if outcome is not None:
                 return outcome
-            seen = "its Pod didn't start"
+            reason = "its Pod didn't start"
         time.sleep(_POLL_S)
-    return Outcome(untried=f"{seen} within {DRY_RUN_TIMEOUT_S:.0f} s")
+    return Outcome(untried=f"{reason} within {DRY_RUN_TIMEOUT_S:.0f} s")
 
 
 def judge(pod: Object) -> Outcome | None:
-    """What the Pod of a trial tells; None as long as waiting may help. Pure."""
+    """Return the outcome of a dry-run Pod, or None if it may still produce one. Pure."""
     for container in (pod.get("status") or {}).get("containerStatuses") or []:
-        ended = (container.get("state") or {}).get("terminated")
-        if container.get("name") == "trial" and ended:
-            code, words = int(ended.get("exitCode") or 0), last_words(str(ended.get("message") or ""))
-            if 0 < code < _NO_WORD:
-                return Outcome(refusal=words or f"it exited with {code}")
-            return Outcome(untried=f"no server ran: {words or ended.get('reason')}" if code else "")
+        terminated = (container.get("state") or {}).get("terminated")
+        if container.get("name") == "trial" and terminated:
+            code, output = int(terminated.get("exitCode") or 0), last_words(str(terminated.get("message") or ""))
+            if 0 < code < _FIRST_RUNTIME_EXIT_CODE:
+                return Outcome(refusal=output or f"it exited with {code}")
+            return Outcome(untried=f"no server ran: {output or terminated.get('reason')}" if code else "")
     facts = facts_of(Member(0, 0), pod, None)
     if facts.stuck or facts.reason in NO_ROOM:
         return Outcome(untried=one_line(f"{facts.reason}: {facts.message}"))
@@ -128,7 +131,7 @@ def judge(pod: Object) -> Outcome | None:
 
 
 def _job(name: str, trial: DryRun) -> Object:
-    # Not the servers' name: no Service, no disruption budget and no network policy of the instance is to find it.
+    # A different name label keeps the instance's Services, PodDisruptionBudget and NetworkPolicy from selecting it.
     labels = {**instance_labels(trial.instance, "trial"), NAME_LABEL: "valkey-trial"}
     return {
         "apiVersion": "batch/v1",
@@ -136,8 +139,8 @@ def _job(name: str, trial: DryRun) -> Object:
         "metadata": {"name": name, "labels": labels, "annotations": {OWNER_ANNOTATION: trial.owner}},
         "spec": {
             "backoffLimit": 0,
-            "activeDeadlineSeconds": _LEFT_ALONE_S,
-            "ttlSecondsAfterFinished": _LEFT_ALONE_S,
+            "activeDeadlineSeconds": _JOB_TTL_S,
+            "ttlSecondsAfterFinished": _JOB_TTL_S,
             "template": {
                 "metadata": {"labels": labels | NO_MESH_LABELS, "annotations": NO_MESH_ANNOTATIONS},
                 "spec": _pod(trial),
@@ -147,7 +150,7 @@ def _job(name: str, trial: DryRun) -> Object:
 
 
 def _pod(trial: DryRun) -> Object:
-    """As the `restricted` Pod Security Standard wants it, and with the limits that a quota may ask for."""
+    """Return a Pod spec that meets the `restricted` Pod Security Standard, with limits in case a quota needs them."""
     amounts = {"cpu": "250m", "memory": "128Mi"}
     return {
         **trial.placement,
@@ -166,9 +169,9 @@ def _pod(trial: DryRun) -> Object:
             {
                 "name": "trial",
                 "image": trial.image,
-                "command": ["sh", "-c", _literal(_SCRIPT)],
+                "command": ["sh", "-c", _escape_dollars(_SCRIPT)],
                 "workingDir": "/trial",
-                "env": [{"name": "SETTINGS", "value": _literal(trial.text)}],
+                "env": [{"name": "SETTINGS", "value": _escape_dollars(trial.text)}],
                 "resources": {"requests": amounts, "limits": amounts},
                 "securityContext": {
                     "allowPrivilegeEscalation": False,
@@ -183,37 +186,40 @@ def _pod(trial: DryRun) -> Object:
     }
 
 
-def _literal(text: str) -> str:
-    """Kubernetes reads `$$` as `$`, in commands and in variables."""
+def _escape_dollars(text: str) -> str:
+    """Escape `$` as `$$`, because Kubernetes expands `$` references in commands and environment values."""
     return text.replace("$", "$$")
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Settings are tried on a server before they are written anywhere, so that a bad one is in no file.
+# Testing directives before they are written, so that an invalid one never reaches a configuration file.
 #
-# What the table of the server's settings knows was checked long before; this is for what only a server can judge: a
-# locale, a number of clients that the machine allows, one setting beside another, a name that an image of unknown
-# version may not have. What a running server takes is tried on one that runs; what takes a start, and what none that
-# runs can judge, on one that is started for it.
+# Static validation has already run. This catches what only a server can check: a locale, a `maxclients` that the host
+# must allow, conflicting directives, or a name that an image of unknown version lacks. Live directives are tested on a
+# running server. Restart-only directives are tested in a dry-run Job, as are live ones if no server is suitable.
 
 DRY_RUN_REPLY_TIMEOUT_S = 2.0
 MOST_ASKED = 4
-"""So many members are asked for one that can play; nobody is waited for."""
-_LASTING = ("maxmemory", "appendonly", "save", "cluster-node-timeout", "min-replicas-to-write")
-"""What leaves traces even where it is set back at once: evicted keys, a file begun, a failed peer, refused writes."""
+"""Maximum number of members to query in search of a test server. Unreachable members are skipped."""
+_UNSAFE_TO_TEST = ("maxmemory", "appendonly", "save", "cluster-node-timeout", "min-replicas-to-write")
+"""Directives with effects that outlast an immediate revert: evictions, a new file, a failed peer, rejected writes."""
 
 
-class SettingRefused(ValkeyctlError):  # noqa: N818 - reads as what happened
-    """A server refuses a declared setting. Nothing was written."""
+class SettingRefused(ValkeyctlError):  # noqa: N818 - named after the event
+    """A server rejected a desired directive. No configuration was written."""
 
 
 @dataclass(frozen=True)
 class Declared:
-    """What is to be tried. `live`: what running servers are going to be told.
+    """The directives to test, and the settings needed to test them.
 
-    `version`: the release that is declared, "9.1.2"; a server of another line is no judge. `image` and `at_start`, what
-    takes a start, are for a server that is started; `image` is "" where there is nothing to try on one. `cluster`:
-    whether it runs in cluster mode. `placement`: where the Pod of a server that is started runs, as for `DryRun`.
+    Attributes:
+        live: The directives that will be applied to running servers.
+        version: The desired version, such as "9.1.2". Only a server of the same minor version is used for the test.
+        image: The image for the dry-run Job, or "" to skip the Job.
+        at_start: The directives that need a restart.
+        cluster: Whether the dry-run server runs in cluster mode.
+        placement: See `DryRun`.
     """
 
     live: Mapping[str, str]
@@ -227,38 +233,42 @@ class Declared:
 
 
 def rehearse(place: Place, declared: Declared, *, live: bool, at_start: bool, engine: Engine) -> None:
-    """Returns where servers take the declared settings, and where none can be asked; the latter is told.
+    """Test the desired directives, and raise SettingRefused with the server's message if it rejects one.
 
-    `live`: what running servers are told has changed; `at_start`: what a start takes has, or the image. Errors:
-    SettingRefused, in the server's own words.
+    If the dry-run Job cannot run, that is logged and the update continues.
+
+    Args:
+        live: Whether the live directives have changed.
+        at_start: Whether the restart-only directives or the image have changed.
     """
-    judged = live and _on_a_running_one(place, declared)
-    if declared.image and (at_start or (live and not judged)):
-        _on_one_that_starts(place, declared, engine)
+    checked = live and _test_on_running_server(place, declared)
+    if declared.image and (at_start or (live and not checked)):
+        _test_in_job(place, declared, engine)
 
 
-def _on_a_running_one(place: Place, declared: Declared) -> bool:
-    """Whether one was there to play. What was changed is set back at once; where that fails, its agent does it within
-    seconds.
+def _test_on_running_server(place: Place, declared: Declared) -> bool:
+    """Test the live directives on a running server, and return whether a suitable server was found.
+
+    The test reverts its changes immediately. If that fails, the server's agent reverts them within seconds.
     """
     api = api_of(place)
-    player: Endpoint | None = None
+    tester: Endpoint | None = None
     refusal: ErrorReply | None = None
-    with suppress(ValkeyctlError):  # who can't be reached is told where that matters
+    with suppress(ValkeyctlError):  # Later steps report unreachable servers.
         credentials = read_credentials(api, place.namespace, declared.credentials, instance=place.instance)
         endpoints = Directory(api, place.namespace, place.instance, declared.port)()
         dialer = dialer_for(place.transport, api, place.namespace, credentials)
-        player = _player(dialer, list(endpoints.values()), declared.version)
-        if player is not None:
-            refusal = _try_on(player, dialer, declared.live)
+        tester = _pick_test_server(dialer, list(endpoints.values()), declared.version)
+        if tester is not None:
+            refusal = _try_on(tester, dialer, declared.live)
     if refusal is not None:
         raise _refused("a running server refuses", refusal.what, refusal.where)
-    return player is not None
+    return tester is not None
 
 
-def _on_one_that_starts(place: Place, declared: Declared, engine: Engine) -> None:
-    told = {"cluster-enabled": "yes" if declared.cluster else "no", **declared.at_start, **declared.live}
-    text = "".join(f"{directive(name, value)}\n" for name, value in told.items())
+def _test_in_job(place: Place, declared: Declared, engine: Engine) -> None:
+    directives = {"cluster-enabled": "yes" if declared.cluster else "no", **declared.at_start, **declared.live}
+    text = "".join(f"{directive(name, value)}\n" for name, value in directives.items())
 
     trial = DryRun(place.namespace, place.instance, place.owner, declared.image, text, declared.placement)
     outcome = start_once(api_of(place), trial, engine.waiting)
@@ -277,116 +287,120 @@ def _refused(who: str, what: str, where: str = "") -> SettingRefused:
 
 
 def _try_on(player: Endpoint, dialer: Dialer, settings: Mapping[str, str]) -> ErrorReply | None:
-    """What the server says against the settings; None where it takes them.
+    """Apply the settings with `CONFIG SET` and revert them. Return the error reply, or None if they are accepted.
 
-    Errors: those of the data plane, where the talk breaks off.
+    Raises ValkeyctlError if the connection fails.
     """
     session = Session(player, dialer, DRY_RUN_REPLY_TIMEOUT_S)
     try:
-        found = _found(session, settings)
-        # One that it doesn't have belongs to another version; that it is unknown shows elsewhere.
-        asked = {name: value for name, value in settings.items() if name in found and name not in _LASTING}
-        changed = differing(asked, found)
+        current = _config_get(session, settings)
+        # A directive that this server lacks belongs to another version. Unknown names are reported elsewhere.
+        testable = {name: value for name, value in settings.items() if name in current and name not in _UNSAFE_TO_TEST}
+        changed = differing(testable, current)
         if not changed:
             return None
-        reply = session.ask([("CONFIG", "SET", *_words(changed))])[0]
+        reply = session.ask([("CONFIG", "SET", *_config_args(changed))])[0]
         if isinstance(reply, ErrorReply):
             return reply
-        session.ask([("CONFIG", "SET", *_words({name: found[name] for name in changed}))])
+        session.ask([("CONFIG", "SET", *_config_args({name: current[name] for name in changed}))])
         return None
     finally:
         session.close()
 
 
-def _player(dialer: Dialer, endpoints: list[Endpoint], version: str) -> Endpoint | None:
-    """A member of the declared line that answers: a replica, since nobody writes to it, else a primary."""
+def _pick_test_server(dialer: Dialer, endpoints: list[Endpoint], version: str) -> Endpoint | None:
+    """Return a reachable member of the desired minor version. Prefer a replica, because it takes no client writes."""
     primary: Endpoint | None = None
-    for endpoint in sorted(endpoints, key=lambda one: (-one.member.ordinal, one.member.shard))[:MOST_ASKED]:
+    for endpoint in sorted(endpoints, key=lambda candidate: (-candidate.member.ordinal, candidate.member.shard))[
+        :MOST_ASKED
+    ]:
         try:
             session = Session(endpoint, dialer, DRY_RUN_REPLY_TIMEOUT_S)
             try:
-                told = session.ask([("INFO", "server", "replication")])[0]
+                reply = session.ask([("INFO", "server", "replication")])[0]
             finally:
                 session.close()
         except ValkeyctlError:
             continue
-        info = told.decode(errors="replace") if isinstance(told, bytes) else ""
-        if _same_line(info, version):
+        info = reply.decode(errors="replace") if isinstance(reply, bytes) else ""
+        if _same_minor_version(info, version):
             if "role:slave" in info:
                 return endpoint
             primary = primary or endpoint
     return primary
 
 
-def _same_line(info: str, version: str) -> bool:
-    line = ".".join(version.split(".")[:2])
-    return bool(line) and f"valkey_version:{line}." in info
+def _same_minor_version(info: str, version: str) -> bool:
+    minor_version = ".".join(version.split(".")[:2])
+    return bool(minor_version) and f"valkey_version:{minor_version}." in info
 
 
-def _found(session: Session, settings: Mapping[str, str]) -> dict[str, str]:
+def _config_get(session: Session, settings: Mapping[str, str]) -> dict[str, str]:
     reply = session.ask([("CONFIG", "GET", *settings)])[0]
     return pairs_of(reply) if isinstance(reply, list) else {}
 
 
-def _words(settings: Mapping[str, str]) -> Iterator[str]:
+def _config_args(settings: Mapping[str, str]) -> Iterator[str]:
     return (word for pair in settings.items() for word in pair)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The last thing that an `up` does: every member is asked whether it has the declared settings.
+# Verification, the last step of an update: every member must report the desired live directives.
 #
-# The Pods' agents apply them, within a second or two of the change. A member whose Pod still runs a former template is
-# only warned of: its agent may be older, and its memory smaller, than what the settings are meant for.
+# The agents apply a change within a second or two. A mismatch on an outdated Pod is only a warning, because that Pod
+# may have an older agent or less memory than the directives assume.
 
 VERIFY_TIMEOUT_S = 20.0
-"""How long the agents have for it."""
-_LOOK_S = 0.25
-_SHOWN = 6
-_CORRECT = "Correct the setting in the stack config and run it again; what a server refused is not in effect there."
-_SEE_AGENTS = "See what the agents tell: kubectl logs of these Pods, container agent."
+"""Seconds that the agents have to apply the directives."""
+_VERIFY_POLL_S = 0.25
+_MAX_LISTED = 6
+_FIX_SETTING_REMEDY = (
+    "Correct the setting in the stack config and run it again; what a server refused is not in effect there."
+)
+_AGENT_LOGS_REMEDY = "See what the agents tell: kubectl logs of these Pods, container agent."
 
 
-class SettingsDiffer(ValkeyctlError):  # noqa: N818 - reads as what happened
-    """Members don't have the settings that are declared: says which, what they have, and the servers' own words."""
+class SettingsDiffer(ValkeyctlError):  # noqa: N818 - named after the event
+    """Members lack the desired directives. The message gives the members, their values and the servers' errors."""
 
 
 class VerifySession(Protocol):
-    """What is checked, of any architecture: what is declared of it, and the ways to its servers."""
+    """The part of a session that verification needs, for any topology."""
 
     @property
     def live_settings(self) -> Mapping[str, str]:
-        """What every running server is to have, as it tells it."""
+        """Return the directives that every running server must have, in the form that `CONFIG GET` returns."""
         ...
 
     @property
     def members(self) -> Sequence[Member]:
-        """The declared members."""
+        """Return the desired members."""
         ...
 
     @property
     def api(self) -> Api:
-        """Asked for Pods and Events."""
+        """Return the Kubernetes client."""
         ...
 
     @property
     def place(self) -> Place:
-        """Where it is."""
+        """Return the instance's location."""
         ...
 
     @property
     def dialer(self) -> Dialer:
-        """Connects to the servers."""
+        """Return the dialer for the servers."""
         ...
 
     @property
     def directory(self) -> Directory:
-        """Where they are."""
+        """Return the discovery of the members' endpoints."""
         ...
 
 
 @dataclass(frozen=True)
 class Difference:
-    """One setting of one member. `found` is None where the server doesn't tell it, or doesn't answer."""
+    """A directive that differs on one member. `found` is None if the server is unreachable or does not report it."""
 
     member: Member
     name: str
@@ -394,36 +408,37 @@ class Difference:
     found: str | None
 
     def __str__(self) -> str:
-        has = "nothing" if self.found is None else repr(self.found)
-        return f"{self.member} has {has} for {self.name} where {self.declared!r} is declared"
+        actual = "nothing" if self.found is None else repr(self.found)
+        return f"{self.member} has {actual} for {self.name} where {self.declared!r} is declared"
 
 
 def await_settings(
     session: VerifySession, *, deadline: float, tell: Callable[[str], None], may_go_on: Callable[[], None]
 ) -> list[str]:
-    """Returns once every member has the declared live settings; warnings for a person, one a member that may wait.
+    """Wait until every member has the desired live directives. Read-only.
 
-    Reads only. Waits for the agents for `VERIFY_TIMEOUT_S` at most, and no longer than to `deadline` (monotonic).
-    Errors: SettingsDiffer, those of the API, what `may_go_on` raises.
+    Waits at most `VERIFY_TIMEOUT_S` seconds, and not beyond `deadline` (monotonic time). Returns one warning for each
+    mismatch that remains on an outdated Pod. Raises SettingsDiffer for any other mismatch, KubeError, or the errors of
+    `may_go_on`.
     """
     declared = session.live_settings
     if not declared:
         return []
     until = min(time.monotonic() + VERIFY_TIMEOUT_S, deadline)
-    with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as links:
+    with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
         while True:
             may_go_on()
-            found = differences(session, links, declared)
-            if not found:
+            diffs = differences(session, pool, declared)
+            if not diffs:
                 return []
             if time.monotonic() >= until:
-                return _judge(session, found)
-            tell(f"waiting for settings: {found[0]}{f' and {len(found) - 1} more' if len(found) > 1 else ''}")
-            time.sleep(_LOOK_S)
+                return _report_mismatches(session, diffs)
+            tell(f"waiting for settings: {diffs[0]}{f' and {len(diffs) - 1} more' if len(diffs) > 1 else ''}")
+            time.sleep(_VERIFY_POLL_S)
 
 
 def differences(session: VerifySession, links: ConnectionPool, declared: Mapping[str, str]) -> list[Difference]:
-    """What the members have otherwise than declared, by member and name."""
+    """Run `CONFIG GET` on every member, and return the directives that differ from `declared`."""
     endpoints = session.directory()
     wanted = {member: endpoints[member] for member in session.members if member in endpoints}
 
@@ -434,34 +449,36 @@ def differences(session: VerifySession, links: ConnectionPool, declared: Mapping
         return pairs_of(reply) if isinstance(reply, list) else {}
 
     answers = links.each(wanted, ask)
-    found: list[Difference] = []
+    mismatches: list[Difference] = []
     for member in session.members:
         answer = answers.get(member, {})
-        has = {} if isinstance(answer, ValkeyctlError) else answer
-        found += [Difference(member, name, value, has.get(name)) for name, value in differing(declared, has).items()]
-    return found
+        actual = {} if isinstance(answer, ValkeyctlError) else answer
+        mismatches += [
+            Difference(member, name, value, actual.get(name)) for name, value in differing(declared, actual).items()
+        ]
+    return mismatches
 
 
-def _judge(session: VerifySession, found: list[Difference]) -> list[str]:
+def _report_mismatches(session: VerifySession, found: list[Difference]) -> list[str]:
     facts = {fact.member: fact for fact in pod_facts(session.directory, session.members)}
-    waiting = [one for one in found if one.member in facts and facts[one.member].outdated]
-    wrong = [one for one in found if one not in waiting]
+    deferred = [diff for diff in found if diff.member in facts and facts[diff.member].outdated]
+    wrong = [diff for diff in found if diff not in deferred]
     if not wrong:
-        return [f"{one}; its Pod runs the former template, and will have it when it is replaced" for one in waiting]
-    shown = "; ".join(str(one) for one in wrong[:_SHOWN])
-    more = f"; and {len(wrong) - _SHOWN} more" if len(wrong) > _SHOWN else ""
-    pods = {facts[one.member].pod for one in wrong if one.member in facts}
-    words = _refusals(session.api, session.place.namespace, pods)
+        return [f"{diff}; its Pod runs the former template, and will have it when it is replaced" for diff in deferred]
+    shown = "; ".join(str(diff) for diff in wrong[:_MAX_LISTED])
+    more = f"; and {len(wrong) - _MAX_LISTED} more" if len(wrong) > _MAX_LISTED else ""
+    pods = {facts[diff.member].pod for diff in wrong if diff.member in facts}
+    refusals = _refusals(session.api, session.place.namespace, pods)
     raise SettingsDiffer(
         f"settings are not in effect {VERIFY_TIMEOUT_S:.0f} s after they were declared: {shown}{more}"
-        + (f". The agents tell: {'; '.join(words)}" if words else ""),
+        + (f". The agents tell: {'; '.join(refusals)}" if refusals else ""),
         where=session.place.instance,
-        remedy=_CORRECT if words else _SEE_AGENTS,
+        remedy=_FIX_SETTING_REMEDY if refusals else _AGENT_LOGS_REMEDY,
     )
 
 
 def _refusals(api: Api, namespace: str, pods: set[str]) -> list[str]:
-    """What the agents of these Pods told last of settings that their servers refuse; nothing where that isn't told."""
+    """Return the latest Event message about a rejected directive for up to three of these Pods, if readable."""
     try:
         events = api.items(path_of("v1", "events", namespace), {"fieldSelector": f"reason={REFUSED_REASON}"})
     except KubeError:

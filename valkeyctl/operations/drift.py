@@ -46,19 +46,22 @@ from valkeyctl.operations.rollout_plan import Versioned, downgrades, forecast, s
 from valkeyctl.operations.session import Session, api_of, for_agents, open_session
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What a look at an instance finds, whatever its architecture.
+# Observations, for all topologies.
 
 
 @dataclass(frozen=True)
 class Observation:
-    """`right`: the servers, their Pods and whoever watches them are as declared. `todo`: what an `up` would do first,
-    for people; `rolling`: which roles it would move, and which Pods replace, in its order.
+    """The result of comparing an instance with its desired state.
 
-    `at_stake`: what data is lost, where `up` goes on only by a person's consent to that. Members that `up` would wait
-    for without it, and gives up with it, aren't in it.
-
-    `told_to_agents`: the agents in the Pods have been told the same declaration. `problem` says why nothing could be
-    seen, where that is so. `outputs`: what a resource says of it.
+    Attributes:
+        right: Whether the servers, their Pods and any Sentinels match the desired state.
+        todo: Descriptions of the first steps that an update would take.
+        told_to_agents: Whether the agents have the current desired state.
+        problem: Why the instance could not be observed, or "".
+        rolling: Descriptions of the Pod replacements and switchovers that an update would perform, in order.
+        at_stake: The data loss that blocks an update unless `allowDataLoss` is set. This excludes members that an
+            update would wait for without that option and abandon with it.
+        outputs: The resource's outputs.
     """
 
     right: bool
@@ -70,7 +73,7 @@ class Observation:
     outputs: Mapping[str, Any] = field(default_factory=dict[str, Any])
 
     def loss(self, *, consent: bool) -> str:
-        """What a person has to know of lost data before `up` goes on without it, or stops; "" where none is."""
+        """Return the preview line about lost data, or "" if none is lost. `consent` is the value of `allowDataLoss`."""
         if self.at_stake is None:
             return ""
         if consent:
@@ -79,68 +82,72 @@ class Observation:
 
     @property
     def steps(self) -> tuple[str, ...]:
-        """`todo` without what `loss` tells."""
+        """Return the lines of `todo`, except the one that `loss` reports."""
         return tuple(line.text for line in self.todo if self.at_stake is None or line.blocked != self.at_stake)
 
     def needs_nothing(self, outputs: Mapping[str, Any]) -> bool:
-        """Whether an `up` has nothing to bring about, nor to correct in these outputs of a resource: what a refresh
-        found wrong a moment ago, an agent may have healed since.
+        """Return whether an update would change neither the instance nor the resource's stored `outputs`.
+
+        The outputs can be stale: an agent may have repaired a problem that the last refresh recorded.
         """
         return self.right and self.told_to_agents and outputs.get("phase") == self.outputs.get("phase")
 
 
 class Partial(Protocol):
-    """A plan with something to do, of whichever planner."""
+    """A plan with steps to execute, from any planner."""
 
     @property
     def blocked(self) -> Blocked | None:
-        """What is left for a person when all else is done."""
+        """Return the problem that needs the user after these steps, if there is one."""
         ...
 
 
 def what_is_at_stake(plan: Callable[[bool], Done | Blocked | Partial]) -> Blocked | None:
-    """See `Sight.at_stake`. `plan(consent)` is what the planner says with a person's consent, or without it."""
-    refused, consented = (_refusal(plan(consent)) for consent in (False, True))
-    return None if refused == consented else refused
+    """Return the blocker that `allowDataLoss` would lift, or None. See `Observation.at_stake`.
+
+    `plan` returns the plan for a given value of `allowDataLoss`.
+    """
+    without_consent, with_consent = (_blocker(plan(consent)) for consent in (False, True))
+    return None if without_consent == with_consent else without_consent
 
 
-def _refusal(what: Done | Blocked | Partial) -> Blocked | None:
+def _blocker(what: Done | Blocked | Partial) -> Blocked | None:
     return None if isinstance(what, Done) else what if isinstance(what, Blocked) else what.blocked
 
 
 AnySight = TypeVar("AnySight", bound=Observation)
 
-#: How long a look waits for answers; the second one of `settled` waits longer.
+#: Seconds to wait for a server's reply. The retry in `settled` waits longer.
 ANSWER_TIMEOUT_S = 2.0
-#: From the first look to the second.
+#: Seconds between the two attempts of `settled`.
 PAUSE_S = 1.0
 
 
 def settled(look: Callable[[float], AnySight], outputs: Mapping[str, Any]) -> AnySight:
-    """What `look(timeout_s)` finds; a second one, where these outputs of a resource call Ready what the first finds
-    otherwise. A person is to be told of what has changed, and not of a machine that was busy for a moment: a drift
-    check would be red over nothing.
+    """Call `look(timeout_s)`, and retry once with a longer timeout if it finds drift while `outputs` say Ready.
+
+    The retry keeps a briefly overloaded machine from failing a drift check.
     """
-    seen = look(ANSWER_TIMEOUT_S)
-    if seen.right or outputs.get("phase") != Phase.READY:
-        return seen
+    observation = look(ANSWER_TIMEOUT_S)
+    if observation.right or outputs.get("phase") != Phase.READY:
+        return observation
     time.sleep(PAUSE_S)
     return look(PATIENT_TIMEOUT_S)
 
 
 def unreachable(problem: str) -> dict[str, Any]:
-    """The outputs that change when nothing could be asked; all others keep what was last known."""
+    """Return the outputs to overwrite when the instance is unreachable. All others keep their last known values."""
     condition = Condition("Reachable", Status.FALSE, "Unreachable", problem)
     return {"phase": str(Phase.UNREACHABLE), "conditions": [short(condition)]}
 
 
 def short(condition: Condition) -> dict[str, str]:
-    """A condition without its message, which may hold times and offsets."""
+    """Return a condition without its message, whose times and offsets would show up as drift."""
     return {"type": condition.type, "status": str(condition.status), "reason": condition.reason}
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The members that there are now, whatever is declared: for what has to be known before anything is written.
+# The instance as it currently exists, regardless of the desired state. Used by checks that precede any write.
 
 MEMBER_TIMEOUT_S = 2.0
 Credentials = Mapping[str, str | None] | None
@@ -148,7 +155,7 @@ Credentials = Mapping[str, str | None] | None
 
 @dataclass(frozen=True)
 class LiveCluster:
-    """An instance's StatefulSets as they stand, and the ways to their Pods."""
+    """A spec derived from an instance's existing StatefulSets, with the clients that reach their Pods."""
 
     api: Api
     directory: Directory
@@ -156,13 +163,13 @@ class LiveCluster:
     spec: Spec
 
     def look(self) -> View:
-        """What every member that there is says of itself."""
+        """Observe all existing members as cluster nodes."""
         return observe(self.spec, self.directory(), self.dialer, timeout_s=MEMBER_TIMEOUT_S)
 
     def servers(self, shards: int | None) -> Collection[Versioned]:
-        """The members that answer, of a cluster that is to have so many shards, or of one dataset (None).
+        """Return the reachable servers. `shards` is the desired shard count, or None for a replication group.
 
-        Not those of shards that are to leave and have nothing: they take no data along.
+        Shards that are being removed and have no slots or keys are omitted, because they hold no data.
         """
         if shards is not None:
             nodes = self.look().nodes
@@ -173,58 +180,59 @@ class LiveCluster:
 
 
 def present(place: Place, *, port: int, credentials: Credentials, patience_s: float = 0.0) -> LiveCluster | None:
-    """The instance as it stands; None where it has no StatefulSet. Errors: those of the API, SecretMissing."""
+    """Return the existing instance, or None if it has no StatefulSet. Raises SecretMissing or another KubeError."""
     api = api_of(place, patience_s=patience_s)
     directory = Directory(api, place.namespace, place.instance, port)
     sizes = sizes_of(place, directory)
     if not sizes:
         return None
-    known = read_credentials(api, place.namespace, credentials, instance=place.instance)
-    dialer = dialer_for(place.transport, api, place.namespace, known)
+    resolved = read_credentials(api, place.namespace, credentials, instance=place.instance)
+    dialer = dialer_for(place.transport, api, place.namespace, resolved)
     shards = len(sizes)
-    # Somebody may have scaled one to more Pods than an instance can have.
+    # A StatefulSet may have been scaled by hand beyond the supported number of replicas.
     replicas = min(MAX_REPLICAS, max(0, max(sizes) - 1))
     spec = Spec(place.instance, shards, replicas, planned_layout(shards), formed=True)
     return LiveCluster(api, directory, dialer, spec)
 
 
 def sizes_of(place: Place, directory: Directory, shards: int | None = None) -> Sequence[int]:
-    """How many members the StatefulSet of each shard asks for, by shard; 0 for one that is missing among them.
+    """Return `spec.replicas` of each shard's StatefulSet, indexed by shard, with 0 for a missing StatefulSet.
 
-    `shards`: of the first so many alone, where others have left and are only still to be deleted.
+    `shards` limits the result to the first shards, which excludes those that only await deletion.
     """
-    asked = {
-        shard: int((one.get("spec") or {}).get("replicas") or 0)
-        for one in directory.workloads()
-        if (shard := shard_of(str(one["metadata"]["name"]), place.instance)) is not None
+    replicas = {
+        shard: int((workload.get("spec") or {}).get("replicas") or 0)
+        for workload in directory.workloads()
+        if (shard := shard_of(str(workload["metadata"]["name"]), place.instance)) is not None
     }
-    return [asked.get(shard, 0) for shard in range(1 + max(asked, default=-1))][:shards]
+    return [replicas.get(shard, 0) for shard in range(1 + max(replicas, default=-1))][:shards]
 
 
 def refuse_downgrade(
     place: Place, *, version: str, was: str, port: int, credentials: Credentials, persistent: bool, shards: int | None
 ) -> None:
-    """Refuses a server of an older release line than the one that has the data. Errors: ChangeRefused.
+    """Raise ChangeRefused if `version` is an older minor version than the one that holds the data.
 
-    `shards`: how many are declared; None for one dataset. `was`: the version that the last `up` was to bring, which may
-    have been killed after some servers had it.
+    If the status or `was` indicates a newer version, the servers are queried, because an upgrade that has reached only
+    replicas may still be reversible (see `downgrades`). If no server is reachable, the status decides.
 
-    The status tells, and where it tells of a newer line, the servers themselves: an upgrade that got no further than
-    a replica may be taken back. What can't be asked now is refused by what the status says.
+    Args:
+        was: The target version of the previous update, which may have been killed after upgrading some servers.
+        shards: The desired shard count, or None for a replication group.
     """
     declared = numbers_of(version)
     status = read_status(api_of(place), place.namespace, place.instance)
     if declared is None or status is None or not status.formed or status.destroying:
         return
-    known = [word for word in status.server_version.split(", ") if (numbers_of(word) or declared) > declared]
+    known = [v for v in status.server_version.split(", ") if (numbers_of(v) or declared) > declared]
     if not known and (numbers_of(was) or declared) <= declared:
         return
-    seen: Collection[Versioned] = ()
+    servers: Collection[Versioned] = ()
     with suppress(ValkeyctlError):
-        found = present(place, port=port, credentials=credentials)
-        seen = found.servers(shards) if found else ()
-    if seen:
-        newer = downgrades(persistent, seen, declared)
+        cluster = present(place, port=port, credentials=credentials)
+        servers = cluster.servers(shards) if cluster else ()
+    if servers:
+        newer = downgrades(persistent, servers, declared)
         if not newer:
             return
         known = sorted({node.version for node in newer})
@@ -241,57 +249,63 @@ def refuse_downgrade(
 def refuse_other_password(
     place: Place, credentials: Credentials, status: InstanceStatus | None, servers: Sequence[Object]
 ) -> None:
-    """Refuses to have a running instance's password from another Secret that holds another one, or none. Errors:
-    ChangeRefused; those of the API. `servers`: the Pods that run.
+    """Refuse to switch a running instance to a Secret that holds a different password, or none.
 
-    Servers take a changed password from the Secret that their Pods mount, the former one beside it for a while. By
-    another Secret they would be replaced one after the other, and those of either kind would let the others in no more.
-    What the status says is declared isn't asked: an `up` that failed over this has written it all the same.
+    Rotation within one Secret is safe: servers reload the mounted password and accept the old one as well for a while.
+    A different Secret causes a rollout, in which old and new Pods could not authenticate to each other.
+
+    The current Secret is taken from `servers`, the running Pods. The status is not reliable for this, because an update
+    that failed on this very change may have written the new spec there. Raises ChangeRefused or KubeError.
     """
     if credentials is None or status is None or not status.formed or status.destroying:
         return
     api = api_of(place)
-    had = password_in_use(servers)
-    # Whether the certificates are there, and fit, is another question.
+    old = password_in_use(servers)
+    # Certificates are checked separately.
     credentials = {"user": None, **credentials, "tls": None}
-    if had is None or {**had, "tls": None} == credentials:
+    if old is None or {**old, "tls": None} == credentials:
         return
     try:
-        given = read_credentials(api, place.namespace, credentials, instance=place.instance)
+        desired = read_credentials(api, place.namespace, credentials, instance=place.instance)
     except SecretMissing as error:
-        alike = [pod for pod in servers if signs_in_by(pod, had["secretName"])]
+        matching_pods = [pod for pod in servers if signs_in_by(pod, old["secretName"])]
         name, key = str(credentials["secretName"]), str(credentials.get("key") or "password")
         owner = place.owner if name == secret_name(place.instance) else ""
         raise ChangeRefused(
-            f"the servers run with the password in Secret '{had['secretName']}', and {error.what}",
+            f"the servers run with the password in Secret '{old['secretName']}', and {error.what}",
             where="auth.passwordSecret",
             remedy="Put `auth` back as it was, or copy their password first:\n"
-            + copying(place.namespace, alike, name, key, owner=owner),
+            + copying(place.namespace, matching_pods, name, key, owner=owner),
         ) from error
-    with suppress(SecretMissing):  # of the former one: nobody can tell then
-        if read_credentials(api, place.namespace, {**had, "tls": None}).password != given.password:
+    with suppress(SecretMissing):  # Without the old Secret, the passwords cannot be compared.
+        if read_credentials(api, place.namespace, {**old, "tls": None}).password != desired.password:
             raise ChangeRefused(
                 "the Secret that is declared holds another password than the one that the servers have",
                 where="auth.passwordSecret",
-                remedy=f"Put `auth` back as it was. Or put the present password, that in Secret '{had['secretName']}', "
+                remedy=f"Put `auth` back as it was. Or put the present password, that in Secret '{old['secretName']}', "
                 "into the declared one and run `pulumi up`; then change it there.",
             )
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# A short look at Valkey itself, for `diff` and `read`: bounded, and never an exception for what cannot be reached.
+# Observation of a cluster for `diff` and `read`. An unreachable cluster is a result, not an exception.
 
 BRIEFLY_S = 5.0
 LATELY_S = 60.0
-"""How long an `up` may go by what the `diff` before it has counted: before slots move it is looked at once more."""
+"""Seconds for which an update may reuse the key counts from `diff`. Capacity is rechecked before slots move."""
 _fitting: dict[tuple[Place, tuple[SlotSet, ...]], tuple[float, Mapping[int, int]]] = {}
 
 
 @dataclass(frozen=True)
 class Seen(Observation):
-    """`weight`: what the slots hold that are with another shard than declared; None where that wasn't asked, or can't
-    be. `moved`: slots that have moved already. `crowded`: the shards that they don't fit into. `slots_last`: they move
-    when all Pods are new. `report` is None where not even the API server could be asked.
+    """An observation of a cluster.
+
+    Attributes:
+        report: The cluster's health, or None if the observation failed.
+        weight: The size of the slots that must migrate, or None if it was not measured.
+        moved: The planned slots that have already migrated.
+        crowded: The shards that lack memory for their incoming slots.
+        slots_last: Whether slot migration waits until all Pods are replaced.
     """
 
     report: Report | None = None
@@ -302,19 +316,19 @@ class Seen(Observation):
 
 
 def look_briefly(declaration: Declaration, *, formed: bool, moving: SlotSet) -> Seen:
-    """As `look`, where what is seen is only for telling: it is given up after `BRIEFLY_S`, however many are silent."""
+    """Call `look`, but give up after `BRIEFLY_S` seconds in total. For results that are only informational."""
 
     def late(_: None) -> Seen:
         return Seen(right=False, problem=f"not all members were heard within {BRIEFLY_S:g} s")
 
-    seen = fan_out(
+    results = fan_out(
         (None,),
         lambda _: look(declaration, formed=formed, moving=moving),
         max_parallel=1,
         timeout_s=BRIEFLY_S,
         late=late,
     )
-    return seen[None]
+    return results[None]
 
 
 def look(
@@ -325,56 +339,62 @@ def look(
     moving: SlotSet | None = None,
     timeout_s: float = ANSWER_TIMEOUT_S,
 ) -> Seen:
-    """Asks every member once, and those that have slots to give, what these hold, where `moving` isn't None.
+    """Query every member once, and compare the cluster with the desired state. Read-only.
 
-    `formed` as for `run`. `revision`: the Pods' template that is declared. `moving`: the slots that the declared
-    layout moves as against the former one. `timeout_s`: how long a member's answer is waited for, twice at most.
+    A failed request yields an Unreachable observation instead of an error.
+
+    Args:
+        formed: Whether Pulumi's state records that the cluster has been Ready.
+        revision: The revision of the desired Pod template.
+        moving: The slots that change shard between the old and new layouts. Unless it is None, the data that remains to
+            migrate is measured too.
+        timeout_s: Seconds to wait for a member's reply, in each of at most two attempts.
     """
     place = declaration.place
     try:
         status = read_status(api_of(place), place.namespace, place.instance)
         formed = formed or bool(status and status.formed)
-        told = is_told(api_of(place), declaration, formed=formed)
+        published = is_told(api_of(place), declaration, formed=formed)
         session = open_session(declaration, formed=formed)
         endpoints = session.directory()
         view = observe(session.spec, endpoints, session.dialer, timeout_s=timeout_s)
         facts = pod_facts(session.directory, session.spec.members)
         spec = with_roles(session, view, facts)
-        weight, moved = (None, EMPTY) if moving is None else _weigh(session, view, endpoints, moving)
+        weight, moved = (None, EMPTY) if moving is None else _measure_migration(session, view, endpoints, moving)
     except ValkeyctlError as error:
         return Seen(right=False, problem=str(error), outputs=unreachable(str(error)))
     pods = states(facts, revision=revision)
     outdated = any(pod.outdated for pod in pods.values())
-    # A role that is elsewhere than declared is something to do, and nothing that an instance would lack.
-    found = report(replace(spec, primaries={}), view)
+    # A misplaced primary is pending work, but does not make the cluster unhealthy.
+    health = report(replace(spec, primaries={}), view)
     planned = plan(upgraded_first(spec, view, outdated=outdated), view)
     steps = planned.steps if isinstance(planned, Steps) else ()
     todo = tuple(PlanLine(step.describe()) for step in steps if not isinstance(step, Switchover))
     if not isinstance(planned, Steps | Done):
         todo = (PlanLine(f"{planned.reason}. {planned.remedy}", blocked=planned),)
-    left: list[str] = []
+    drained: list[str] = []
     if isinstance(planned, Done) and spec.leaving:
-        with suppress(ValkeyctlError):  # whoever reads must not fail for want of it: `destroy` would, too
-            left = idle_shards(session.directory, ClusterState(spec, view), sure_after_s=0.0)
-    todo = (*todo, *(PlanLine(f"{name}: stop its Pods; the shard isn't declared, and has left") for name in left))
+        with suppress(ValkeyctlError):  # A failure here would also fail the refresh and `pulumi destroy`.
+            drained = idle_shards(session.directory, ClusterState(spec, view), sure_after_s=0.0)
+    todo = (*todo, *(PlanLine(f"{name}: stop its Pods; the shard isn't declared, and has left") for name in drained))
     rolling = forecast(spec, view, pods)
-    right = isinstance(planned, Done) and not outdated and not left
-    k, keys = ClusterState(session.spec, view), weight.keys if weight else {}
-    crowded_now = crowded(k, keys, {})
-    # Servers are told the declared settings before slots move.
-    crowded_then = crowded(k, keys, declaration.live_settings) if weight else ()
+    up_to_date = isinstance(planned, Done) and not outdated and not drained
+    state, keys = ClusterState(session.spec, view), weight.keys if weight else {}
+    crowded_now = crowded(state, keys, {})
+    # The desired settings are applied before slots migrate, so check the capacity with them too.
+    crowded_then = crowded(state, keys, declaration.live_settings) if weight else ()
     if weight and not weight.unknown and not crowded_now and not crowded_then:
         _fitting[place, session.spec.layout] = time.monotonic(), keys
-    # As `up` has it: memory that running servers don't have comes with their next Pods.
+    # As in the update itself: memory that the running servers lack arrives with their new Pods.
     awaits_memory = outdated and declaration.more_memory and bool(crowded_now)
     return Seen(
-        right,
+        up_to_date,
         todo,
-        told,
+        published,
         rolling=rolling,
         at_stake=what_is_at_stake(lambda consent: plan(replace(spec, accept_data_loss=consent), view)),
-        outputs=outputs_of(session, found, facts),
-        report=found,
+        outputs=outputs_of(session, health, facts),
+        report=health,
         weight=weight,
         moved=moved,
         crowded=crowded_then,
@@ -383,54 +403,54 @@ def look(
 
 
 def keys_that_fit(session: Session) -> Mapping[int, int] | None:
-    """How many keys each slot has that is to move, where this process has just seen that all of them fit; else None."""
+    """Return the key count of each slot to migrate, if this process recently found that all fit; otherwise None."""
     seen_at, keys = _fitting.get((session.place, session.spec.layout), (float("-inf"), None))
     return keys if time.monotonic() - seen_at < LATELY_S else None
 
 
-def _weigh(
+def _measure_migration(
     session: Session, view: View, endpoints: Mapping[Member, Endpoint], moving: SlotSet
 ) -> tuple[Weight, SlotSet]:
-    """What the slots hold that have yet to move, and which of those that were to move have moved already."""
-    k = ClusterState(session.spec, view)
-    given, owned = giving(k), union(k.owned.values())
-    with ConnectionPool(session.dialer, timeout_s=ANSWER_TIMEOUT_S, max_parallel=MAX_SHARDS) as links:
-        weight = weigh(links, given, endpoints)
-    left = union(given.values())
-    # Where slots are elsewhere than planned, others move than those: only their number tells how many have.
-    done = ((moving & owned) - left).lowest(max(0, len(moving & owned) - len(left)))
+    """Return the size of the slots that remain to migrate, and the part of `moving` that has already migrated."""
+    state = ClusterState(session.spec, view)
+    outgoing, owned = giving(state), union(state.owned.values())
+    with ConnectionPool(session.dialer, timeout_s=ANSWER_TIMEOUT_S, max_parallel=MAX_SHARDS) as pool:
+        weight = weigh(pool, outgoing, endpoints)
+    remaining = union(outgoing.values())
+    # After drift, the slots that migrate differ from the planned ones, so only their count measures progress.
+    done = ((moving & owned) - remaining).lowest(max(0, len(moving & owned) - len(remaining)))
     return replace(weight, unknown=weight.unknown | (moving - owned)), done
 
 
 def is_told(api: Api, declaration: Declaration, *, formed: bool) -> bool:
-    """Whether the agents have been told this declaration. Errors: those of the API."""
+    """Return whether the state published to the agents matches `declaration`. Raises KubeError."""
     place = declaration.place
     try:
-        told = read_declared(api, place.namespace, place.instance)
+        published = read_declared(api, place.namespace, place.instance)
     except DeclaredUnreadable:
         return False
-    return told == for_agents(declaration, formed=formed)
+    return published == for_agents(declaration, formed=formed)
 
 
 def outputs_of(session: Session, found: Report, facts: Sequence[PodFacts]) -> dict[str, Any]:
-    """What a report becomes in Pulumi's state: only what stays the same while nothing changes.
+    """Return the resource's outputs for a health report.
 
-    No key, offset, time, or count: a drift check would be red for ever.
+    Only stable values are included. Key counts, offsets or times would make every drift check fail.
     """
-    named = {"layout": describe_layout(found.layout)} if any(found.layout) else {}
+    layout = {"layout": describe_layout(found.layout)} if any(found.layout) else {}
     versions = {"server_version": found.server_version} if found.server_version else {}
     return {
         "phase": str(found.phase),
-        "conditions": [short(one) for one in (*found.conditions, *pod_conditions(facts))],
+        "conditions": [short(condition) for condition in (*found.conditions, *pod_conditions(facts))],
         "primaries": dict(found.primaries),
         **place_outputs(session.declaration),
-        **named,
+        **layout,
         **versions,
     }
 
 
 def place_outputs(declaration: Declaration) -> dict[str, Any]:
-    """The outputs that say where the instance is, whatever runs of it."""
+    """Return the outputs that do not depend on running Pods: the endpoint and the Secret name."""
     host = f"{declaration.place.instance}.{declaration.place.namespace}.svc"
     return {
         "endpoints": {

@@ -22,7 +22,7 @@ from valkeyctl.kube.labels import (
 from valkeyctl.kube.status import InstanceStatus, read_status
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Namespaces: created where absent, deleted only where they are ours and nothing that must stay is in them.
+# Namespaces. One is deleted only if this stack created it and it contains nothing that must be kept.
 
 RESTRICTED = {
     "pod-security.kubernetes.io/enforce": "restricted",
@@ -31,10 +31,10 @@ RESTRICTED = {
 TERMINATING_WAIT_S = 120.0
 GONE_WAIT_S = 60.0
 _POLL_S = 0.5
-#: How long an API server that is busy is asked again what is in a namespace.
+#: Seconds for which list requests are retried while the API server is overloaded.
 _BUSY_S = 5.0
-_AT_ONCE = 8
-#: What goes with something else that is counted, or only bounds it.
+_MAX_PARALLEL = 8
+#: Kinds that never block a deletion, because they derive from other objects or only set limits on them.
 _IGNORED_KINDS = frozenset(
     {
         "Binding",
@@ -47,14 +47,14 @@ _IGNORED_KINDS = frozenset(
         "ResourceQuota",
     }
 )
-#: What every namespace gets by itself: from Kubernetes, and from Istio.
+#: Objects that Kubernetes and Istio create in every namespace.
 _IGNORED = frozenset(
     {("ConfigMap", "kube-root-ca.crt"), ("ServiceAccount", "default"), ("ConfigMap", "istio-ca-root-cert")}
 )
 
 
 def stack_of(owner: str) -> str:
-    """The stack in an owner `<organization>/<project>/<stack>/<instance>`: instances of one stack share a namespace."""
+    """Return the stack part of `<organization>/<project>/<stack>/<instance>`. A stack's instances share a namespace."""
     return "/".join(owner.split("/")[:3])
 
 
@@ -67,10 +67,11 @@ def ensure_namespace(
     former: Iterable[str] = (),
     wait_s: float = TERMINATING_WAIT_S,
 ) -> bool:
-    """Creates the namespace, ours and restricted, where it is absent. True where it is ours, new or old. Idempotent.
+    """Create the namespace if it is absent, and return whether this stack owns it. Idempotent.
 
-    One that is being deleted is waited for, one of a `former` owner taken along. Errors: ApiError where
-    that takes longer than `wait_s`.
+    An owned namespace gets the labels of the `restricted` Pod Security Standard. A namespace of a `former` owner is
+    adopted. A terminating namespace is awaited and recreated; raises ApiError if it still exists after `wait_s`
+    seconds.
     """
     path = path_of("v1", "namespaces", None, name)
     body: Object = {
@@ -82,26 +83,26 @@ def ensure_namespace(
             "annotations": {OWNER_ANNOTATION: owner},
         },
     }
-    known = api.find(path)
-    if known is not None and terminating(known):
+    existing = api.find(path)
+    if existing is not None and terminating(existing):
         progress(f"waiting for namespace {name}, which is still being deleted")
-        left = wait_gone(api, name, wait_s)
-        if left is not None:
-            raise ApiError(f"namespace {name} is still being deleted after {wait_s:.0f} s: {hindrance(left)}")
-        known = None
-    if known is None:
+        remaining = wait_gone(api, name, wait_s)
+        if remaining is not None:
+            raise ApiError(f"namespace {name} is still being deleted after {wait_s:.0f} s: {hindrance(remaining)}")
+        existing = None
+    if existing is None:
         try:
             api.create("/api/v1/namespaces", body)
         except ApiConflict:
-            known = api.get(path)
+            existing = api.get(path)
         else:
             return True
-    if is_ours(known, owner):
+    if is_ours(existing, owner):
         api.merge(path, {"metadata": {"labels": body["metadata"]["labels"]}})
         return True
-    if any(is_ours(known, one) for one in former):
-        written = {key: body["metadata"][key] for key in ("labels", "annotations")}
-        api.merge(path, {"metadata": written})
+    if any(is_ours(existing, former_owner) for former_owner in former):
+        metadata = {key: body["metadata"][key] for key in ("labels", "annotations")}
+        api.merge(path, {"metadata": metadata})
         return True
     return False
 
@@ -109,69 +110,69 @@ def ensure_namespace(
 def delete_namespace(
     api: Api, name: str, owner: str, progress: Callable[[str], None], wait_s: float = GONE_WAIT_S
 ) -> str:
-    """Deletes the namespace if the stack of `owner` created it and nothing in it has to stay; waits until it is gone.
+    """Delete the namespace if the stack of `owner` created it and nothing in it must be kept. Idempotent.
 
-    Returns what a person should know: why it was kept, or that it is not gone yet; "" where it is gone. Idempotent.
-    Errors: those of the API, also where it is too busy to say what is in there.
+    Waits up to `wait_s` seconds. Returns "" if the namespace is gone, and otherwise a message that explains why it was
+    kept or is still terminating. Raises KubeError, also if the API server is too busy to list the contents.
     """
     path = path_of("v1", "namespaces", None, name)
-    known = api.find(path)
-    if known is None:
+    existing = api.find(path)
+    if existing is None:
         return ""
-    if not is_ours(known, owner):
+    if not is_ours(existing, owner):
         return f"namespace {name} was not created by this stack, and stays"
-    if not terminating(known):
+    if not terminating(existing):
         try:
-            kept = contents(api.patient(_BUSY_S), name, lambda kind, item: _lifecycle_trace(kind, item, owner))
+            blockers = contents(api.patient(_BUSY_S), name, lambda kind, item: _is_transient(kind, item, owner))
         except ApiForbidden as error:
             return f"namespace {name} stays: what is in it cannot be seen ({error.what})"
-        if kept:
-            told = ", ".join(kept[:8]) + (f" and {len(kept) - 8} more" if len(kept) > 8 else "")
-            return f"namespace {name} stays, for what is in it: {told}"
-        api.delete(path, uid=str(known["metadata"]["uid"]))
+        if blockers:
+            listing = ", ".join(blockers[:8]) + (f" and {len(blockers) - 8} more" if len(blockers) > 8 else "")
+            return f"namespace {name} stays, for what is in it: {listing}"
+        api.delete(path, uid=str(existing["metadata"]["uid"]))
     progress(f"waiting until namespace {name} is gone")
-    left = wait_gone(api, name, wait_s)
-    return "" if left is None else f"namespace {name} is not gone after {wait_s:.0f} s: {hindrance(left)}"
+    remaining = wait_gone(api, name, wait_s)
+    return "" if remaining is None else f"namespace {name} is not gone after {wait_s:.0f} s: {hindrance(remaining)}"
 
 
-def _lifecycle_trace(kind: str, item: Object, owner: str) -> bool:
-    """The status and the Lease of an instance of this stack: they go with the instance, just after the namespace.
+def _is_transient(kind: str, item: Object, owner: str) -> bool:
+    """Return whether an object of this stack is about to be removed anyway.
 
-    So does the Job of a trial whose `up` was killed, by itself.
+    An instance's status and Lease are deleted just after the namespace. A dry-run Job left by a killed update expires.
     """
-    marked = str((item["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or "")
+    annotated_owner = str((item["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or "")
     name = str(item["metadata"]["name"])
-    ours = bool(marked) and stack_of(marked) == stack_of(owner)
+    ours = bool(annotated_owner) and stack_of(annotated_owner) == stack_of(owner)
     return ours and (kind in ("Lease", "Job") or (kind == "ConfigMap" and name.endswith("-status")))
 
 
 def is_ours(namespace: Object, owner: str) -> bool:
-    """Whether the stack of `owner` created the namespace."""
-    marked = str((namespace["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or "")
-    return bool(marked) and stack_of(marked) == stack_of(owner)
+    """Return whether the stack of `owner` created the namespace."""
+    annotated_owner = str((namespace["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or "")
+    return bool(annotated_owner) and stack_of(annotated_owner) == stack_of(owner)
 
 
 def hindrance(namespace: Object) -> str:
-    """What keeps a namespace from being gone, as its conditions tell."""
+    """Return what delays a namespace's deletion, according to its conditions."""
     conditions = (namespace.get("status") or {}).get("conditions") or []
-    told = [str(c.get("message")) for c in conditions if c.get("status") == "True" and c.get("message")]
-    return "; ".join(told) or "its contents are still being deleted"
+    messages = [str(c.get("message")) for c in conditions if c.get("status") == "True" and c.get("message")]
+    return "; ".join(messages) or "its contents are still being deleted"
 
 
 def wait_gone(api: Api, name: str, wait_s: float) -> Object | None:
-    """Waits until the namespace is gone, and returns None; or what is left of it after `wait_s`."""
+    """Wait up to `wait_s` seconds for the namespace to disappear. Return None if it does, otherwise the Namespace."""
     deadline = time.monotonic() + wait_s
     while True:
-        known = api.find(path_of("v1", "namespaces", None, name))
-        if known is None or time.monotonic() >= deadline:
-            return known
+        existing = api.find(path_of("v1", "namespaces", None, name))
+        if existing is None or time.monotonic() >= deadline:
+            return existing
         time.sleep(_POLL_S)
 
 
 def contents(api: Api, namespace: str, ignored: Callable[[str, Object], bool]) -> list[str]:
-    """What is in a namespace that no controller of Kubernetes put there, as "kind name", apart from what is `ignored`.
+    """Return "kind name" for each object in the namespace, except controller-created and `ignored` objects.
 
-    Errors: ApiForbidden where a kind may not be listed, since what cannot be seen cannot be called empty.
+    Raises ApiForbidden if a kind cannot be listed, because the namespace then cannot be shown to be empty.
     """
 
     def listed(kind: tuple[str, str, str]) -> list[str]:
@@ -186,35 +187,35 @@ def contents(api: Api, namespace: str, ignored: Callable[[str, Object], bool]) -
             if error.status == 405:
                 return []
             raise
-        return [f"{name} {item['metadata']['name']}" for item in items if _counts(name, item, ignored)]
+        return [f"{name} {item['metadata']['name']}" for item in items if _blocks_deletion(name, item, ignored)]
 
-    with ThreadPoolExecutor(max_workers=_AT_ONCE) as pool:
-        found = list(pool.map(listed, sorted(set(_namespaced(api)))))
-    return sorted({one for some in found for one in some})
+    with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
+        found = list(pool.map(listed, sorted(set(_namespaced_kinds(api)))))
+    return sorted({entry for entries in found for entry in entries})
 
 
-def _counts(kind: str, item: Object, ignored: Callable[[str, Object], bool]) -> bool:
+def _blocks_deletion(kind: str, item: Object, ignored: Callable[[str, Object], bool]) -> bool:
     metadata = item["metadata"]
     if (kind, metadata["name"]) in _IGNORED or terminating(item):
         return False
-    # What has an owner goes with it, and the owner is counted where it stays. That includes claims: one that has to
-    # stay is not owned by its StatefulSet.
+    # A dependent is garbage-collected with its owner, and the owner is counted instead. This holds for PVCs too: a
+    # retained PVC has no owner reference to its StatefulSet.
     if metadata.get("ownerReferences"):
         return False
     return not ignored(kind, item)
 
 
-def _namespaced(api: Api) -> Iterable[tuple[str, str, str]]:
-    """Every kind that can be listed and deleted in a namespace, as (apiVersion, plural, kind)."""
+def _namespaced_kinds(api: Api) -> Iterable[tuple[str, str, str]]:
+    """Yield (apiVersion, plural, kind) for every namespaced kind that supports `list` and `delete`."""
     groups = api.get("/apis").get("groups") or []
     for version in ["v1", *(str(group["preferredVersion"]["groupVersion"]) for group in groups)]:
         root = f"/api/{version}" if version == "v1" else f"/apis/{version}"
         try:
             resources = api.get(root).get("resources") or []
         except ApiError:
-            if "." not in version.partition("/")[0]:  # v1, apps, batch: the API server's own, claims among them
+            if "." not in version.partition("/")[0]:  # Core groups (v1, apps, batch), which include PVCs.
                 raise
-            continue  # An aggregated API whose server is away: its kinds cannot be asked for now.
+            continue  # An unavailable aggregated API cannot be queried.
         for resource in resources:
             verbs = set(resource.get("verbs") or [])
             plain = "/" not in str(resource["name"]) and resource.get("kind") not in _IGNORED_KINDS
@@ -223,14 +224,17 @@ def _namespaced(api: Api) -> Iterable[tuple[str, str, str]]:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The instances of a stack that it doesn't declare any more: its next `up` deletes them.
+# Instances that were removed from the stack config, and that the next `pulumi up` deletes.
 
 
 @dataclass(frozen=True)
 class Undeclared:
-    """One of them, with the number of its volumes: those that are kept, and those that are deleted with it.
+    """An instance that the stack owns but no longer declares.
 
-    `written`: whether its servers write their data there.
+    Attributes:
+        kept: The number of PVCs that are retained.
+        deleted: The number of PVCs that are deleted with the instance.
+        written: Whether the servers persist their data to those volumes.
     """
 
     instance: str
@@ -239,7 +243,7 @@ class Undeclared:
     written: bool = True
 
     def describe(self) -> str:
-        """What an `up` does to it, and to its data."""
+        """Return a preview line for the deletion and its effect on the data."""
         return f"delete {self.instance}, which isn't declared any more: {self._data()}"
 
     def _data(self) -> str:
@@ -253,31 +257,38 @@ class Undeclared:
 
 
 def undeclared(api: Api, namespace: str, stack: str, declared: Collection[str]) -> list[Undeclared]:
-    """Those of `stack`, `<organization>/<project>/<stack>`, in a namespace, by name. Only reads. Errors: the API's."""
+    """Return the instances in a namespace that `stack` owns but that are not in `declared`, sorted by name.
+
+    `stack` has the form `<organization>/<project>/<stack>`. Read-only. Raises KubeError.
+    """
     query = {"labelSelector": f"{NAME_LABEL}=valkey,{INSTANCE_LABEL}"}
     servers = {"labelSelector": f"{query['labelSelector']},{SHARD_LABEL}"}
     workloads = api.items(path_of("apps/v1", "statefulsets", namespace), servers)
-    gone = sorted({_instance(one) for one in workloads if _is_of(one, stack)} - set(declared))
-    if not gone:
+    removed = sorted({_instance(item) for item in workloads if _is_owned_by(item, stack)} - set(declared))
+    if not removed:
         return []
-    claims = [one for one in api.items(path_of("v1", "persistentvolumeclaims", namespace), query) if _is_of(one, stack)]
+    claims = [
+        item
+        for item in api.items(path_of("v1", "persistentvolumeclaims", namespace), query)
+        if _is_owned_by(item, stack)
+    ]
     return [
         _with_volumes(
             instance,
-            [one for one in claims if _instance(one) == instance],
-            written=_is_written(read_status(api, namespace, instance)),
+            [item for item in claims if _instance(item) == instance],
+            written=_is_persisted(read_status(api, namespace, instance)),
         )
-        for instance in gone
+        for instance in removed
     ]
 
 
 def _with_volumes(instance: str, claims: Collection[Object], *, written: bool) -> Undeclared:
-    deleted = sum(1 for one in claims if one["metadata"]["annotations"].get(RECLAIM_ANNOTATION) == "Delete")
+    deleted = sum(1 for claim in claims if claim["metadata"]["annotations"].get(RECLAIM_ANNOTATION) == "Delete")
     return Undeclared(instance, len(claims) - deleted, deleted, written)
 
 
-def _is_written(status: InstanceStatus | None) -> bool:
-    """Whether volumes have the data: servers that write no file while they run still save one before a pause."""
+def _is_persisted(status: InstanceStatus | None) -> bool:
+    """Return whether the volumes hold the data. Servers without persistence still save it before a pause."""
     return status is None or status.declared is None or status.declared.persistent or status.phase == Phase.PAUSED
 
 
@@ -285,7 +296,7 @@ def _instance(item: Object) -> str:
     return str(item["metadata"]["labels"][INSTANCE_LABEL])
 
 
-def _is_of(item: Object, stack: str) -> bool:
-    """Whether the stack owns it as an instance's: an owner is `<stack>/<instance>`."""
+def _is_owned_by(item: Object, stack: str) -> bool:
+    """Return whether the object's owner annotation is `<stack>/<instance>`."""
     owner = (item["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION)
     return bool(owner == f"{stack}/{_instance(item)}")

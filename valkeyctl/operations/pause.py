@@ -46,12 +46,12 @@ from valkeyctl.operations.props import Place
 from valkeyctl.operations.session import api_of, hold_for_up
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What the agents of an instance have been told, of any architecture, as far as pausing goes by it.
+# The pause flag in the desired state that is published to the agents, for all topologies.
 
 
 @dataclass(frozen=True)
 class Told:
-    """`state` is the whole of it; the others are what every architecture has."""
+    """The published desired state (`state`), with the values common to all topologies. `members` is a count."""
 
     state: DeclaredState | DeclaredDataset
     members: int
@@ -60,25 +60,25 @@ class Told:
 
 
 def read_told(api: Api, place: Place) -> Told | None:
-    """What they have been told; None where that is nothing, or isn't understood: then it is written anew.
+    """Return the desired state published to the agents. Raises KubeError.
 
-    Errors: those of the API.
+    Returns None if it is missing or unreadable, in which case the update rewrites it.
     """
-    known = api.find(path_of("v1", "configmaps", place.namespace, declared_name(place.instance)))
-    if known is None:
+    config_map = api.find(path_of("v1", "configmaps", place.namespace, declared_name(place.instance)))
+    if config_map is None:
         return None
     try:
-        if declared_architecture(known) in DATASETS:
-            dataset = parse_declared_dataset(known, place.instance)
-            return dataset and Told(dataset, len(dataset.members), dataset.formed, dataset.paused)
-        state = parse_declared(known, place.instance)
+        if declared_architecture(config_map) in DATASETS:
+            group = parse_declared_dataset(config_map, place.instance)
+            return group and Told(group, len(group.members), group.formed, group.paused)
+        state = parse_declared(config_map, place.instance)
         return state and Told(state, len(state.spec.members), state.spec.formed, state.paused)
     except DeclaredUnreadable:
         return None
 
 
 def tell_paused(api: Api, place: Place, told: Told, *, paused: bool) -> None:
-    """Says that the instance is paused, or isn't, and nothing else. Errors: those of the API."""
+    """Republish the desired state with the given `paused` flag and this stack as its owner. Raises KubeError."""
     state = told.state
     if isinstance(state, DeclaredState):
         write_declared(api, place.namespace, place.instance, replace(state, owner=place.owner, paused=paused))
@@ -87,34 +87,34 @@ def tell_paused(api: Api, place: Place, told: Told, *, paused: bool) -> None:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What `Preflight` does before the Pods of an instance that is to be paused go, and before they come back.
+# Pause and resume, as run by `Preflight` before Pulumi scales the StatefulSets.
 #
-# Pulumi scales all StatefulSets to zero at once, and their Pods stop in no order. So before that, writes are held and
-# all copies made equal: then it doesn't matter who stops when, nobody has to take over from anybody, and each disk
-# alone has everything.
+# Pulumi scales all StatefulSets to zero at once, and their Pods stop in any order. Writes are therefore paused first,
+# and all replicas catch up. After that the order does not matter, no failover is needed, and every volume has all the
+# data of its shard.
 
 WHOLE_S = 60.0
-"""How long an instance may take to be whole, which its agents may still be at. Then it is paused as it is."""
+"""Seconds to wait for all members to be in sync, which agents may still be working on. The pause then proceeds."""
 WRITTEN_S = 120.0
-"""The same for an append-only file that is being written."""
+"""Seconds to wait for an AOF rewrite to finish."""
 EQUAL_S = 30.0
-"""How long copies may take for what is under way to them, once no more is written."""
+"""Seconds to wait for replicas to catch up after writes are paused."""
 LOOKS = 3
-"""How often it is looked who takes writes, where somebody turns out to who didn't answer before."""
+"""Maximum attempts to pause writes on all primaries. A retry is needed when a previously unseen primary appears."""
 UNSTEADY = "it turned out to be a primary, again and again another one"
 HOLD_S = 120.0
-"""How long writes wait for the Pods to stop; should nobody come to stop them, they go on then."""
+"""Seconds for which writes stay paused. If the Pods have not been stopped by then, writes resume."""
 PATIENCE_S = 20.0
-#: What servers are told so that no member takes over from one that stops; the ConfigMap, which follows, says the same.
+#: Directives applied before the Pods stop, so that no shutdown causes a failover. The ConfigMap is updated to match.
 AT_REST = ("cluster-replica-no-failover", "shutdown-on-sigterm")
 
 
 @dataclass(frozen=True)
 class Pausing:
-    """How to speak to the servers, and the live settings that a paused instance declares.
+    """The live directives of a paused instance, and the settings to connect to its servers.
 
-    `shards`: how many are declared. Others have no slots any more, and Pulumi deletes them when it is done; of a
-    dataset None.
+    `shards` is the desired shard count, or None for a replication group. Shards beyond it own no slots, and Pulumi
+    deletes them at the end of the update.
     """
 
     settings: Mapping[str, str]
@@ -124,95 +124,98 @@ class Pausing:
 
     @property
     def at_rest(self) -> dict[str, str]:
-        """Those of the settings that are told before the Pods stop."""
+        """Return the directives to apply before the Pods stop."""
         return {name: self.settings[name] for name in AT_REST if name in self.settings}
 
 
 def to_do(place: Place, *, paused: bool, shards: int | None = None, beside: str = "") -> str:
-    """What is to be done about running or stopped Pods, for a preview; "" where nothing is, or nobody can be asked.
+    """Return a preview line for a pause or resume, or "" if there is nothing to do or the API server is unreachable.
 
-    `shards` as for `Pausing`. `beside`: what else stops and starts, in words that follow those Pods.
+    `shards` is as for `Pausing`. `beside` is text to insert after the Pod count, naming what else stops or starts.
     """
-    with suppress(ValkeyctlError):  # an API server that doesn't answer is told of elsewhere
+    with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
         api = api_of(place)
         if paused:
             pods = sum(sizes_of(place, Directory(api, place.namespace, place.instance), shards))
-            return f"stop {all_pods(pods)}{beside}; the data stays on {_disks(pods)}" if pods else ""
-        told = read_told(api, place)
-        if told is not None and told.paused:
-            if sum(sizes_of(place, Directory(api, place.namespace, place.instance), shards)) == told.members:
+            return f"stop {all_pods(pods)}{beside}; the data stays on {_describe_volumes(pods)}" if pods else ""
+        state = read_told(api, place)
+        if state is not None and state.paused:
+            if sum(sizes_of(place, Directory(api, place.namespace, place.instance), shards)) == state.members:
                 return "end a pause that no Pod was stopped for yet; writes that wait go on"
-            return f"start {all_pods(told.members)}{beside}, with the data that is on {_disks(told.members)}"
+            return (
+                f"start {all_pods(state.members)}{beside}, with the data that is on {_describe_volumes(state.members)}"
+            )
     return ""
 
 
 def pause(place: Place, declared: Pausing, engine: Engine, tell: Callable[[str], None]) -> None:
-    """Returns when all members that run may stop, at once and in any order, without losing a write. Idempotent.
+    """Prepare all running members to stop in any order without losing a write. Idempotent.
 
-    Writes then wait, for `HOLD_S` at most. An instance that never was Ready has nothing to be careful of. Errors:
-    LeaseHeld; Blocked, after which all is as before; Interrupted; those of the API.
+    On return, writes are paused for at most `HOLD_S` seconds. Does nothing if the instance has never been Ready. Raises
+    Blocked, after undoing the preparation, and LeaseHeld, Interrupted or KubeError.
     """
-    found = present(place, port=declared.port, credentials=declared.credentials, patience_s=PATIENCE_S)
-    if found is None:
+    cluster = present(place, port=declared.port, credentials=declared.credentials, patience_s=PATIENCE_S)
+    if cluster is None:
         return
-    members = _asked_for(place, found, declared.shards)
-    if not members or not holds_data(found.api, place):
+    members = _requested_members(place, cluster, declared.shards)
+    if not members or not holds_data(cluster.api, place):
         return
-    # A Pod that its StatefulSet doesn't select would run on, and take writes.
-    for step in put_back_labels(found.api, pod_facts(found.directory, sorted(members))):
+    # A Pod that its StatefulSet does not select would keep running and accepting writes.
+    for step in put_back_labels(cluster.api, pod_facts(cluster.directory, sorted(members))):
         engine.info(step.message)
-    in_sync = _await_whole(found, members, engine, tell)
-    with hold_for_up(found.api, place, engine, tell) as lease:
+    in_sync = _await_in_sync(cluster, members, engine, tell)
+    with hold_for_up(cluster.api, place, engine, tell) as lease:
 
         def may_go_on() -> None:
             engine.require()
             lease.check()
 
-        tell_all(found.api, place, paused=True)
+        tell_all(cluster.api, place, paused=True)
         try:
-            _bring_to_rest(found, in_sync, declared, tell, may_go_on)
+            _quiesce(cluster, in_sync, declared, tell, may_go_on)
         except ValkeyctlError as error:
-            # Settings are set back by the agents, which find them otherwise in the ConfigMap.
-            with suppress(ValkeyctlError):  # why it failed is what a person has to know
-                release_writes(found.dialer, found.directory())
-                if not isinstance(error, Interrupted):  # else somebody else may have the Lease by now
-                    tell_all(found.api, place, paused=False)
+            # The agents revert the directives, because they differ from the ConfigMap.
+            with suppress(ValkeyctlError):  # A failed cleanup must not hide the original error.
+                release_writes(cluster.dialer, cluster.directory())
+                if not isinstance(error, Interrupted):  # After an interruption, the Lease may have a new holder.
+                    tell_all(cluster.api, place, paused=False)
             raise
     engine.info(f"no more writes are taken, and all copies are equal: {all_pods(len(members))} may stop")
 
 
 def wake(place: Place, declared: Pausing, engine: Engine, tell: Callable[[str], None]) -> None:
-    """Takes back that the instance is paused, before its Pods come back: their agents may heal from then on.
+    """Clear the pause flag before the Pods start, so that their agents may reconcile again. Idempotent.
 
-    What still runs, since pausing was interrupted, takes writes again. Idempotent. Errors: LeaseHeld; Interrupted;
-    those of the API.
+    Servers that are still running after an interrupted pause resume accepting writes. Raises LeaseHeld, Interrupted or
+    KubeError.
     """
-    told = read_told(api_of(place), place)
-    if told is None or not told.paused:
+    published = read_told(api_of(place), place)
+    if published is None or not published.paused:
         return
-    found = present(place, port=declared.port, credentials=declared.credentials, patience_s=PATIENCE_S)
+    cluster = present(place, port=declared.port, credentials=declared.credentials, patience_s=PATIENCE_S)
     with hold_for_up(api_of(place, patience_s=PATIENCE_S), place, engine, tell):
         tell_all(api_of(place, patience_s=PATIENCE_S), place, paused=False)
-        if found is not None:
-            release_writes(found.dialer, found.directory())
+        if cluster is not None:
+            release_writes(cluster.dialer, cluster.directory())
 
 
 def holds_data(api: Api, place: Place) -> bool:
-    """Whether the instance was Ready once, by either that is told of it, and isn't being destroyed."""
-    status, told = read_status(api, place.namespace, place.instance), read_told(api, place)
-    formed = bool(status and status.formed) or bool(told and told.formed)
+    """Return whether the instance has been Ready, per its status or published state, and is not being destroyed."""
+    status, published = read_status(api, place.namespace, place.instance), read_told(api, place)
+    formed = bool(status and status.formed) or bool(published and published.formed)
     return formed and not (status and status.destroying)
 
 
-# --- before the Pods go ----------------------------------------------------------------------------------------------
+# --- Preparation for stopping the Pods -------------------------------------------------------------------------------
 
 
-def _await_whole(
+def _await_in_sync(
     found: LiveCluster, members: frozenset[Member], engine: Engine, tell: Callable[[str], None]
 ) -> frozenset[Member]:
-    """Wait for all to be in sync, without the Lease: agents may have to heal for that. Who is in the end.
+    """Wait up to `WHOLE_S` seconds for all members to be in sync, and return those that are.
 
-    Errors: Blocked where a shard has servers that run and no primary that answers: what they hold may be on no disk.
+    This runs without the Lease, because the agents may need it for repairs. Raises Blocked if a shard has running
+    servers but no reachable primary, because their data may not be on any volume.
     """
 
     def decide(spec: Spec, view: View) -> Plan:
@@ -221,15 +224,15 @@ def _await_whole(
     try:
         _converge(found, decide, WHOLE_S, tell, engine.require)
     except DeadlineExceeded as error:
-        seen = error.view if isinstance(error.view, View) else found.look()
-        silent = silent_shards(found.spec, seen)
-        _refuse_silent(found, [member for member in sorted(members) if member.shard in silent])
+        last_view = error.view if isinstance(error.view, View) else found.look()
+        silent = silent_shards(found.spec, last_view)
+        _refuse_unreachable_shards(found, [member for member in sorted(members) if member.shard in silent])
         engine.warn(f"it is paused as it is: {error.pending}")
-        return members & in_sync_with_primary(found.spec, seen)
+        return members & in_sync_with_primary(found.spec, last_view)
     return members
 
 
-def _refuse_silent(found: LiveCluster, members: list[Member]) -> None:
+def _refuse_unreachable_shards(found: LiveCluster, members: list[Member]) -> None:
     running = [fact.pod for fact in pod_facts(found.directory, members) if fact.server_runs or fact.lacks]
     if running:
         raise Blocked(
@@ -240,17 +243,17 @@ def _refuse_silent(found: LiveCluster, members: list[Member]) -> None:
         )
 
 
-def _bring_to_rest(
+def _quiesce(
     found: LiveCluster,
     members: frozenset[Member],
     declared: Pausing,
     tell: Callable[[str], None],
     may_go_on: Callable[[], None],
 ) -> None:
-    """Have no role move any more, hold writes, wait until the copies are equal, and see that disks take what comes."""
+    """Disable failover, pause writes, wait for the replicas to catch up, and check that the disks are writable."""
     may_go_on()
     tell_at_rest(found.dialer, among(found.directory(), members), declared)
-    # From here on roles stay where they are, and so it is known who takes writes.
+    # Roles no longer change from here on, so the set of primaries is stable.
 
     def decide(spec: Spec, view: View) -> Plan:
         return plan_pause(spec, view, members=members, exactly=True)
@@ -268,23 +271,26 @@ def _bring_to_rest(
 
 
 def tell_at_rest(dialer: Dialer, endpoints: Mapping[Member, Endpoint], declared: Pausing) -> None:
-    """Have servers stop as is declared for a pause.
+    """Apply the shutdown directives for a pause.
 
-    Errors: Blocked where that is by their log alone, and somebody's hasn't all that it holds: after `appendonly` was
-    switched on, in this `up` or in one that was killed. It would end without having saved anything. One that is being
-    written is waited for, `WRITTEN_S` at most.
+    Raises Blocked if a server rejects them, or if persistence relies on the AOF and a server has no complete one. That
+    happens after `appendonly` was enabled in this update or in an interrupted one, and the server would exit without
+    saving. A running AOF rewrite gets `WRITTEN_S` seconds to finish.
     """
     if declared.settings.get("appendonly") == "yes":
         refuse(
-            _without_log(dialer, endpoints),
+            _await_complete_aof(dialer, endpoints),
             remedy="If `appendonly` was switched on just now, leave it as it was, or run `pulumi up` without `paused` "
             "first, and pause when that file is written. If not, run it again.",
         )
     refuse_any(tell_settings(dialer, endpoints, declared.at_rest))
 
 
-def _without_log(dialer: Dialer, endpoints: Mapping[Member, Endpoint]) -> Mapping[Member, str]:
-    """Who wasn't seen with a whole append-only file; once it has one, it keeps that until the next is written."""
+def _await_complete_aof(dialer: Dialer, endpoints: Mapping[Member, Endpoint]) -> Mapping[Member, str]:
+    """Wait for running AOF rewrites, and return the problem of each member that has no complete AOF.
+
+    A member that has passed is not checked again: a complete AOF stays valid until a rewrite replaces it.
+    """
     until = time.monotonic() + WRITTEN_S
     while True:
         troubles = log_troubles(dialer, endpoints)
@@ -301,16 +307,17 @@ def hold_until_equal(
     await_equal: Callable[[], Mapping[Member, Endpoint]],
     may_go_on: Callable[[], None],
 ) -> None:
-    """Hold the primaries' writes, wait until all copies are equal, and see that the disks take what comes.
+    """Pause writes on the primaries, wait for the replicas to catch up, and check the primaries' disks.
 
-    `await_equal` waits for the copies, `EQUAL_S` at most, and returns the primaries of its last look. One that gave no
-    answer for a moment wasn't known to be one, and took writes until then. Errors: Blocked.
+    `await_equal` waits at most `EQUAL_S` seconds for the replicas, and returns the primaries that it last observed. A
+    primary that was briefly unreachable has kept accepting writes, so the procedure repeats if a new one appears.
+    Raises Blocked.
     """
-    held: dict[Member, Endpoint] = {}
+    write_paused: dict[Member, Endpoint] = {}
     for _ in range(LOOKS):
-        held |= primaries
+        write_paused |= primaries
         may_go_on()
-        refuse_any(hold_writes(dialer, held, for_s=HOLD_S))
+        refuse_any(hold_writes(dialer, write_paused, for_s=HOLD_S))
         try:
             primaries = await_equal()
         except DeadlineExceeded as error:
@@ -320,21 +327,21 @@ def hold_until_equal(
                 where=instance,
                 remedy="See `valkeyctl status`, and run it again.",
             ) from error
-        if held.keys() >= primaries.keys():
-            refuse(disk_troubles(dialer, held))
+        if write_paused.keys() >= primaries.keys():
+            refuse(disk_troubles(dialer, write_paused))
             return
-    refuse(dict.fromkeys(primaries.keys() - held.keys(), UNSTEADY))
+    refuse(dict.fromkeys(primaries.keys() - write_paused.keys(), UNSTEADY))
 
 
 def refuse_any(errors: Mapping[Member, ValkeyctlError]) -> None:
-    """Raises Blocked where somebody couldn't be told what has to be before all stop."""
+    """Raise Blocked if a command that prepares the pause failed on any member."""
     refuse({member: str(error) for member, error in errors.items()})
 
 
 def refuse(
     troubles: Mapping[Member, str], remedy: str = "See the log of these Pods, container server, and run it again."
 ) -> None:
-    """Raises Blocked where members have troubles by which data might be lost."""
+    """Raise Blocked if any member has a problem that could lose data."""
     if troubles:
         lines = "; ".join(f"{member}: {what}" for member, what in sorted(troubles.items())[:4])
         raise Blocked(
@@ -351,7 +358,7 @@ def _converge(
     may_go_on: Callable[[], None],
 ) -> View:
     def progress(now: Progress) -> None:
-        if not now.ready:  # It isn't about what is declared.
+        if not now.ready:  # Ready would mislead here: this loop does not reconcile the desired state.
             tell(f"before all Pods stop: {now.text}")
 
     return converge(
@@ -365,25 +372,25 @@ def _converge(
     )
 
 
-def _asked_for(place: Place, found: LiveCluster, shards: int | None) -> frozenset[Member]:
-    """The members that the StatefulSets ask for: none of a shard whose StatefulSet was scaled to zero before."""
+def _requested_members(place: Place, found: LiveCluster, shards: int | None) -> frozenset[Member]:
+    """Return the members that the StatefulSets request. A shard that is already scaled to zero has none."""
     sizes = sizes_of(place, found.directory, shards)
     return frozenset(Member(shard, ordinal) for shard, size in enumerate(sizes) for ordinal in range(size))
 
 
 def among(endpoints: Mapping[Member, Endpoint], members: Collection[Member]) -> dict[Member, Endpoint]:
-    """Where these members are."""
+    """Return the endpoints of the given members."""
     return {member: endpoint for member, endpoint in endpoints.items() if member in members}
 
 
-# --- what agents and people are told ---------------------------------------------------------------------------------
+# --- Publishing and messages -----------------------------------------------------------------------------------------
 
 
 def tell_all(api: Api, place: Place, *, paused: bool) -> None:
-    """Say it to the agents, and in the status, where either has been told anything before."""
-    told = read_told(api, place)
-    if told is not None and told.paused is not paused:
-        tell_paused(api, place, told, paused=paused)
+    """Set the pause flag in the agents' desired state and in the status, in each case only if it exists."""
+    published = read_told(api, place)
+    if published is not None and published.paused is not paused:
+        tell_paused(api, place, published, paused=paused)
     status = read_status(api, place.namespace, place.instance)
     if status is not None and status.declared is not None and status.declared.paused is not paused:
         declared = replace(status.declared, paused=paused)
@@ -391,9 +398,9 @@ def tell_all(api: Api, place: Place, *, paused: bool) -> None:
 
 
 def all_pods(pods: int) -> str:
-    """So many Pods, in words."""
+    """Return "the Pod" or "all N Pods"."""
     return "the Pod" if pods == 1 else f"all {pods} Pods"
 
 
-def _disks(pods: int) -> str:
+def _describe_volumes(pods: int) -> str:
     return "its volume" if pods == 1 else f"their {pods} volumes"

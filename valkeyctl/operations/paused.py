@@ -30,12 +30,12 @@ from valkeyctl.operations.update import PATIENCE_S
 SightT = TypeVar("SightT", bound=Observation)
 
 _PAUSE_S = 0.3
-_SHOWN = 4
+_MAX_LISTED = 4
 
 
 @dataclass(frozen=True)
 class PausedState:
-    """A paused instance: its outputs, and whether it was Ready before."""
+    """The result of updating a paused cluster: its outputs, and whether it has ever been Ready."""
 
     outputs: dict[str, Any]
     formed: bool
@@ -43,11 +43,13 @@ class PausedState:
 
 @dataclass(frozen=True)
 class Rest:
-    """What is declared of an instance that is to rest, of any architecture.
+    """The desired state of a paused instance, for any topology.
 
-    `tell_agents` says to its agents what is declared, given whether it was Ready once. `layout` as in its status, for
-    one that has none there: who has slots doesn't change while no Pod runs, whatever was planned. `part` does what is
-    left to do when the last Pod has gone; it is given the status, and returns it with what it has noted there.
+    Attributes:
+        tell_agents: Publishes the desired state to the agents. Its flag is whether the instance has ever been Ready.
+        layout: The layout to record if the status has none. An existing layout is kept, because slots cannot move while
+            no Pod runs.
+        part: A hook that runs after the last Pod is gone. It takes the status and returns the updated status.
     """
 
     place: Place
@@ -60,31 +62,32 @@ class Rest:
 
 
 def run_paused(declaration: Declaration, engine: Engine, tell: Callable[[str], None], *, formed: bool) -> PausedState:
-    """As `rest`, of a cluster."""
+    """Update a paused cluster, and return its outputs. See `rest` for the arguments and errors."""
     place = declaration.place
 
     def tell_agents(api: Api, formed: bool) -> None:  # noqa: FBT001
         write_declared(api, place.namespace, place.instance, for_agents(declaration, formed=formed))
 
     planned = describe_layout(declaration.layout)
-    resting = Rest(place, declaration.port, declaration.timeout_s, declared(declaration), tell_agents, planned)
-    status = rest(resting, engine, tell, formed=formed)
-    known: dict[str, Any] = {"layout": dict(status.layout), "primaries": dict(status.primaries)}
+    spec = Rest(place, declaration.port, declaration.timeout_s, declared(declaration), tell_agents, planned)
+    status = rest(spec, engine, tell, formed=formed)
+    observed: dict[str, Any] = {"layout": dict(status.layout), "primaries": dict(status.primaries)}
     if status.server_version:
-        known["server_version"] = status.server_version
-    return PausedState({**_outputs(declaration, Phase.PAUSED, paused_condition(())), **known}, status.formed)
+        observed["server_version"] = status.server_version
+    return PausedState({**_outputs(declaration, Phase.PAUSED, paused_condition(())), **observed}, status.formed)
 
 
 def rest(resting: Rest, engine: Engine, tell: Callable[[str], None], *, formed: bool) -> InstanceStatus:
-    """Returns the status when the last Pod has gone. Idempotent and resumable.
+    """Publish the paused spec, wait until all Pods are gone, and return the status. Idempotent and resumable.
 
-    `formed` as for `run`. Errors: LeaseHeld; ConvergeFailed, which names the Pods that stay; those of the API.
+    `formed` is whether Pulumi's state records that the instance has been Ready. Raises LeaseHeld, KubeError, or
+    ConvergeFailed with the Pods that did not stop in time.
     """
     deadline, place = time.monotonic() + resting.timeout_s, resting.place
     engine.require()
     api = api_of(place, patience_s=PATIENCE_S)
-    before = read_status(api_of(place), place.namespace, place.instance)
-    formed = formed or bool(before and before.formed)
+    previous = read_status(api_of(place), place.namespace, place.instance)
+    formed = formed or bool(previous and previous.formed)
     directory = Directory(api, place.namespace, place.instance, resting.port)
     with hold_for_up(api, place, engine, tell) as lease:
 
@@ -92,16 +95,16 @@ def rest(resting: Rest, engine: Engine, tell: Callable[[str], None], *, formed: 
             engine.require()
             lease.check()
 
-        told = resting.declared
-        if before is not None and before.declared is not None:
-            # Whoever watched it until now has to be told when its Pods come back, and others do.
-            told = replace(told, sentinel=before.declared.sentinel)
+        desired = resting.declared
+        if previous is not None and previous.declared is not None:
+            # Keep the previous Sentinel settings: on resume, those Sentinels must be updated if others take over.
+            desired = replace(desired, sentinel=previous.declared.sentinel)
         status = replace(
-            before or InstanceStatus(str(Phase.INITIALIZING)),
+            previous or InstanceStatus(str(Phase.INITIALIZING)),
             formed=formed,
-            finished=bool(before and before.finished and not before.destroying),
+            finished=bool(previous and previous.finished and not previous.destroying),
             destroying=False,
-            declared=told,
+            declared=desired,
             done=(),
             failure="",
             failure_details=FailureDetails(),
@@ -111,11 +114,11 @@ def rest(resting: Rest, engine: Engine, tell: Callable[[str], None], *, formed: 
         resting.tell_agents(api, formed)
         recorder = Recorder(api, place.namespace, place.instance, directory.workloads())
         try:
-            _await_the_last(resting, directory, deadline, tell, may_go_on)
+            _await_pods_gone(resting, directory, deadline, tell, may_go_on)
         except ConvergeFailed as error:
             phase = str(Phase.DEGRADED)
             failed = replace(status, phase=phase, failure=error.what, failure_of=status.observer)
-            with suppress(KubeError):  # What can't be told must not hide why it failed.
+            with suppress(KubeError):  # A failed status write must not hide the original error.
                 write_status(api, place.namespace, place.instance, place.owner, failed)
             recorder.phase(phase, error.what, bad=True)
             raise
@@ -134,7 +137,7 @@ def rest(resting: Rest, engine: Engine, tell: Callable[[str], None], *, formed: 
 
 
 def look_paused(declaration: Declaration, *, formed: bool) -> Seen:
-    """As `look`, where no Pod is to run. One that does is something to do, and nobody asks it."""
+    """Observe a paused cluster without connecting to any server. A running Pod counts as drift."""
     return look_at_rest(
         Seen,
         declaration.place,
@@ -154,8 +157,10 @@ def look_at_rest(
     told: Callable[[Api, bool], bool],
     outputs: Callable[[Phase, Condition], dict[str, Any]],
 ) -> SightT:
-    """As `look_paused`, for any architecture: `told` says whether the agents know what is declared, given whether the
-    instance was Ready once.
+    """Observe a paused instance of any topology, and return an observation of type `kind`.
+
+    `told` returns whether the agents have the current spec; its flag is whether the instance has ever been Ready.
+    `outputs` builds the resource's outputs. A failed request yields an Unreachable observation instead of an error.
     """
     try:
         api = api_of(place)
@@ -165,34 +170,34 @@ def look_at_rest(
     except ValkeyctlError as error:
         return kind(right=False, problem=str(error), outputs=unreachable(str(error)))
     phase = Phase.DEGRADED if running else Phase.PAUSED
-    # Whose StatefulSet asks for them is put back by Kubernetes' provider; that is said by `Preflight`.
+    # The Kubernetes provider scales a drifted StatefulSet back to zero, and `Preflight` previews that.
     return kind(right=not running, told_to_agents=told_to_agents, outputs=outputs(phase, paused_condition(running)))
 
 
-def _await_the_last(
+def _await_pods_gone(
     resting: Rest,
     directory: Directory,
     deadline: float,
     tell: Callable[[str], None],
     may_go_on: Callable[[], None],
 ) -> None:
-    told = ""
+    last_line = ""
     while pods := _declared_pods(directory, resting.declared.shards):
         may_go_on()
         if time.monotonic() >= deadline:
             raise _not_gone(resting.place, directory, pods)
-        # Others may have gone before this was first asked, so how many there were isn't known here.
+        # No total is shown, because some Pods may have stopped before the first poll.
         line = f"{so_many(len(pods), 'Pod')} still stopping"
-        if line != told:
-            told = line
+        if line != last_line:
+            last_line = line
             tell(line)
         time.sleep(_PAUSE_S)
-    if told:
+    if last_line:
         tell("all Pods have stopped")
 
 
 def _declared_pods(directory: Directory, shards: int) -> list[Object]:
-    """The Pods of declared shards. One that left, and whose deletion was cut off, Pulumi deletes only after this."""
+    """Return the Pods of the desired shards. Pulumi deletes leftover Pods of removed shards only after this step."""
     return [pod for pod in directory.pods() if (member := directory.member_of(pod)) and member.shard < shards]
 
 
@@ -200,9 +205,9 @@ def _not_gone(place: Place, directory: Directory, pods: Sequence[Object]) -> Con
     names = sorted(str(pod["metadata"]["name"]) for pod in pods)
     members = [member for pod in pods if (member := directory.member_of(pod)) is not None]
     lines = trouble([fact for fact in pod_facts(directory, sorted(members)) if fact.reason != TERMINATING])
-    more = f" and {len(names) - _SHOWN} more" if len(names) > _SHOWN else ""
+    more = f" and {len(names) - _MAX_LISTED} more" if len(names) > _MAX_LISTED else ""
     return ConvergeFailed(
-        with_pods(f"{place.instance} is not paused: {', '.join(names[:_SHOWN])}{more} haven't stopped", lines),
+        with_pods(f"{place.instance} is not paused: {', '.join(names[:_MAX_LISTED])}{more} haven't stopped", lines),
         where=place.instance,
         remedy="See why they don't stop (kubectl describe pod), and run it again; what was done is kept.",
     )

@@ -18,12 +18,12 @@ from valkeyctl.kube.pod_diagnosis import advice, trouble
 from valkeyctl.kube.pods import NO_ROOM, NO_WORKLOAD, NOT_SELECTED, SCALED_DOWN, PodFacts, pod_facts
 
 # ----------------------------------------------------------------------------------------------------------------------
-# How long Pods that don't start are waited for: as long as waiting may help, and no longer.
+# Timeouts for Pods that cannot start.
 
-#: For how many seconds a Pod may show a reason, without its server answering meanwhile, until the work ends over it.
-#: What nobody but a person can mend is told at once, and so is a StatefulSet that went, asks for too few Pods, or lost
-#: one: `up` has had its turn to put it right. A registry may have a bad moment, of which the second try tells;
-#: a server may fail to start because of another; a quota is lifted by somebody else.
+#: Seconds for which a Pod may report each reason, while its server does not respond, before the update fails.
+#: Problems that only a user can fix fail quickly. So does a StatefulSet that is missing, is scaled down or no longer
+#: selects its Pod, because the update has already tried to repair that. The other timeouts allow for a second image
+#: pull, for a server that crashes because of another server, and for someone to raise a quota.
 STUCK_POD_TIMEOUT_S: dict[str, float] = {
     NO_WORKLOAD: 4.0,
     SCALED_DOWN: 4.0,
@@ -38,76 +38,76 @@ STUCK_POD_TIMEOUT_S: dict[str, float] = {
     "CrashLoopBackOff": 25.0,
     "FailedCreate": 120.0,
 }
-#: What registries say of an image that they don't have: then there is nothing to wait for.
+#: Registry messages for an image that does not exist. Retrying such a pull does not help.
 NO_SUCH_IMAGE = ("not found", "manifest unknown", "does not exist", "name unknown")
 NO_SUCH_IMAGE_S = 4.0
 
 
 @dataclass
 class PodStartDeadline:
-    """Since when each member's Pod can't start. A container that crashes again and again runs now and then: that it
-    answers is what ends it.
+    """A timer per member that measures how long its Pod has been unable to start.
+
+    A crash-looping container runs from time to time, so a running container does not reset the timer. A response from
+    the server does.
     """
 
     _since: dict[Member, float] = field(default_factory=dict[Member, float])
 
     def answered(self, members: Collection[Member]) -> None:
-        """Members that answer are well."""
+        """Reset the timers of members whose servers responded."""
         for member in members:
             self._since.pop(member, None)
 
     def judge(self, facts: Sequence[PodFacts]) -> None:
-        """Raises Blocked once waiting for one of these Pods won't help. Those of a former template aren't looked at:
-        they are replaced.
-        """
+        """Raise Blocked if a Pod has been stuck beyond its timeout. Ignore outdated Pods: the rollout replaces them."""
         now = time.monotonic()
-        hopeless: list[PodFacts] = []
+        expired: list[PodFacts] = []
         for fact in facts:
             if not fact.stuck or fact.outdated:
                 continue
             since = self._since.setdefault(fact.member, now)
             if now - since >= patience_s(fact):
-                hopeless.append(fact)
-        if hopeless:
-            raise stuck(hopeless)
+                expired.append(fact)
+        if expired:
+            raise stuck(expired)
 
     def forget(self, members: Collection[Member]) -> None:
-        """These members' Pods are new ones."""
+        """Reset the timers of members whose Pods were replaced."""
         for member in members:
             self._since.pop(member, None)
 
 
 def patience_s(fact: PodFacts) -> float:
-    """How long this Pod's trouble is waited out."""
-    longest = STUCK_POD_TIMEOUT_S.get(fact.reason, 120.0)
+    """Return the number of seconds to wait for this Pod's problem to clear."""
+    timeout_s = STUCK_POD_TIMEOUT_S.get(fact.reason, 120.0)
     if fact.reason in ("ErrImagePull", "ImagePullBackOff") and any(word in fact.message for word in NO_SUCH_IMAGE):
-        return min(longest, NO_SUCH_IMAGE_S)
-    return longest
+        return min(timeout_s, NO_SUCH_IMAGE_S)
+    return timeout_s
 
 
 def stuck(facts: Sequence[PodFacts]) -> Blocked:
-    """What a person is told of Pods that can't start."""
+    """Return the error for Pods that cannot start, with a remedy."""
     names = ", ".join(fact.pod for fact in facts[:4])
     more = f" and {len(facts) - 4} more" if len(facts) > 4 else ""
-    todo = "; ".join(advice(facts)) or "see what keeps them from it"
-    remedy = f"{todo[0].upper()}{todo[1:]}."
+    actions = "; ".join(advice(facts)) or "see what keeps them from it"
+    remedy = f"{actions[0].upper()}{actions[1:]}."
     if any(fact.reason not in (NO_WORKLOAD, SCALED_DOWN, NOT_SELECTED) for fact in facts):
         remedy += " Correct it and run it again: these Pods are then replaced."
-    # Those run, and nobody can tell where.
-    what = "Pods aren't found" if all(fact.reason == NOT_SELECTED for fact in facts) else "Pods can't start"
-    return Blocked(f"{what}: {names}{more}", remedy=remedy)
+    # Pods that only lack their selector labels are running, but discovery cannot find them.
+    summary = "Pods aren't found" if all(fact.reason == NOT_SELECTED for fact in facts) else "Pods can't start"
+    return Blocked(f"{summary}: {names}{more}", remedy=remedy)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Whether it is worth waiting for members that don't answer: Kubernetes is asked what is wrong with their Pods.
+# Diagnosis of the Pods of unreachable members.
 
-#: Kubernetes is asked what is wrong with missing Pods after they have been missed for so long, and again each so often.
+#: Seconds for which a member must be unreachable before its Pod is checked, and the interval between checks.
 POD_LOOK_S = 2.0
 
 
 @dataclass
 class PodWatch:
-    """Of one run. `tell` takes a line of progress."""
+    """A rate-limited check of the Pods that one update waits for. `tell` receives progress lines."""
 
     directory: Directory
     tell: Callable[[str], None]
@@ -121,29 +121,36 @@ class PodWatch:
         awaited: Callable[[], Collection[Member]],
         leaving: Collection[Member] = (),
     ) -> bool:
-        """Says what keeps those Pods that are waited for; whether there is no room for one of them. Raises Blocked
-        where no waiting helps.
+        """Report the problems of the awaited Pods, and return whether one of them lacks cluster capacity.
 
-        Those that are `leaving` may well have no StatefulSet any more.
+        Returns False without a request if no check is due. Raises Blocked if a Pod is stuck beyond its timeout.
+
+        Args:
+            missing_for_s: Seconds for which each unreachable member has been unreachable.
+            everybody: All members, including those being removed.
+            awaited: Returns the members that the update is waiting for.
+            leaving: The members being removed, whose StatefulSet may already be gone.
         """
         now = time.monotonic()
         if now - self._looked_at < POD_LOOK_S or not any(for_s >= POD_LOOK_S for for_s in missing_for_s):
             return False
         self._looked_at = now
-        wanted = awaited()
-        every = self.facts(everybody)
-        facts = [fact for fact in every if fact.member in wanted]
+        awaited_members = awaited()
+        all_facts = self.facts(everybody)
+        facts = [fact for fact in all_facts if fact.member in awaited_members]
         lines = trouble(facts)
         if lines:
             self.tell(f"waiting for Pods: {'; '.join(lines[:3])}{' …' if len(lines) > 3 else ''}")
-        # As long as there are Pods that leave, they may make room.
-        patient = NO_ROOM if any(fact.member in leaving and fact.phase != "Absent" for fact in every) else ()
-        judged = [fact for fact in facts if fact.reason != NO_WORKLOAD or fact.member not in leaving]
-        self.patience.judge([fact for fact in judged if fact.reason not in patient])
+        # Pods that are being removed may still free capacity, so do not time out on capacity while any exist.
+        tolerated_reasons = (
+            NO_ROOM if any(fact.member in leaving and fact.phase != "Absent" for fact in all_facts) else ()
+        )
+        checked = [fact for fact in facts if fact.reason != NO_WORKLOAD or fact.member not in leaving]
+        self.patience.judge([fact for fact in checked if fact.reason not in tolerated_reasons])
         return any(fact.reason in NO_ROOM for fact in facts)
 
     def facts(self, members: Collection[Member]) -> list[PodFacts]:
-        """What Kubernetes says of these members' Pods; nothing where the API server can't be asked."""
+        """Return the state of these members' Pods, or an empty list if the Kubernetes request fails."""
         try:
             return pod_facts(self.directory, members)
         except KubeError:
@@ -151,99 +158,104 @@ class PodWatch:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The labels by which StatefulSets select their Pods, put back where somebody has taken them away.
+# Repair of Pod selector labels.
 #
-# A StatefulSet lets go of a Pod that lacks one, and can't make another of that name: its member counts as absent, while
-# its server runs on. Pulumi doesn't know Pods, and so can't put that right.
+# A StatefulSet orphans a Pod that lacks a selector label, and cannot create another Pod with the same name. The member
+# then appears absent while its server keeps running. Pulumi does not manage Pods, so it cannot repair this.
 
 
 def put_back_labels(api: Api, facts: Iterable[PodFacts]) -> list[CompletedStep]:
-    """Gives these Pods the labels that they lack; a line for each that got some. Idempotent. Errors: those of the API.
+    """Restore missing selector labels, and return one step per patched Pod. Idempotent.
 
-    Who may not do it reads the command later, as of any Pod that waiting doesn't help.
+    A Pod that is gone, or that RBAC forbids patching, is skipped; the stuck-Pod error later gives the user the command
+    to run. Raises KubeError for other failures.
     """
-    told: list[CompletedStep] = []
+    steps: list[CompletedStep] = []
     for fact in facts:
         if fact.lacks:
             path = path_of("v1", "pods", fact.namespace, fact.pod)
             with suppress(ApiForbidden, ApiNotFound):
-                api.merge(path, {"metadata": {"labels": dict(one.split("=", 1) for one in fact.lacks)}})
+                api.merge(path, {"metadata": {"labels": dict(label.split("=", 1) for label in fact.lacks)}})
                 message = f"{fact.pod}: has {' '.join(fact.lacks)} again, by which its StatefulSet selects it"
-                told.append(CompletedStep(message, frozenset({fact.member.shard})))
-    return told
+                steps.append(CompletedStep(message, frozenset({fact.member.shard})))
+    return steps
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# How many Pods StatefulSets ask for, where Pulumi doesn't put that right, or not in time.
+# Scaling of StatefulSets that Pulumi would not scale, or would scale too late.
 #
-# All is to be called under the instance's Lease, and raises the errors of the API.
+# Callers that scale must hold the instance's Lease. Failed requests raise KubeError.
 
 
 def put_back_sizes(directory: Directory, members: Collection[Member]) -> list[CompletedStep]:
-    """Has every StatefulSet ask for all of its declared `members`; a line for each that didn't. Idempotent.
+    """Scale up every StatefulSet that has fewer replicas than `members`, and return one step for each. Idempotent.
 
-    An `up` writes StatefulSets before it comes here, unless its state has them right already: after a pause that was
-    killed, or `kubectl scale`, that is wrong until it is refreshed.
+    Pulumi updates the StatefulSets before this runs, but only if they differ from its state. After an interrupted pause
+    or a `kubectl scale`, that state is stale until the next refresh.
     """
-    told: list[CompletedStep] = []
-    for name, shard, asked in _asked(directory):
-        wanted = sum(1 for member in members if member.shard == shard)
-        if asked is not None and asked < wanted:
-            _ask_for(directory, name, wanted)
-            message = f"{name}: asks for {so_many(wanted, 'Pod')} again, as declared; it asked for {asked}"
-            told.append(_scaled(directory, name, message))
-    return told
+    steps: list[CompletedStep] = []
+    for name, shard, current in _replica_counts(directory):
+        desired = sum(1 for member in members if member.shard == shard)
+        if current is not None and current < desired:
+            _set_replicas(directory, name, desired)
+            message = f"{name}: asks for {so_many(desired, 'Pod')} again, as declared; it asked for {current}"
+            steps.append(_scale_step(directory, name, message))
+    return steps
 
 
 def make_room(directory: Directory, k: ClusterState, *, sure_after_s: float = PATIENCE_S) -> list[CompletedStep]:
-    """Has the StatefulSets of shards that have left ask for no Pod; a line for each that did. Idempotent.
+    """Scale the StatefulSets of drained shards to zero, and return one step for each. Idempotent.
 
-    For Pods that find no room: Pulumi deletes those StatefulSets only when the `SlotAssignment` is done, which waits
-    for
-    these Pods. And where Pulumi doesn't know them, since the `up` that made them was killed: their Pods, which are
-    never ready, would keep others from being evicted. Should the shards be declared again, they get their number back
-    as above.
+    This is needed in two cases:
+
+    - New Pods lack cluster capacity. Pulumi deletes the old StatefulSets only after the `SlotAssignment` has finished,
+      which in turn waits for the new Pods.
+    - The StatefulSets are not in Pulumi's state because the update that created them was killed. Their Pods never
+      become Ready, and would block the eviction of other Pods.
+
+    If the shards are added again, `put_back_sizes` scales them up. `sure_after_s` is as for `shards_that_left`.
     """
-    told: list[CompletedStep] = []
+    steps: list[CompletedStep] = []
     for name in idle_shards(directory, k, sure_after_s=sure_after_s):
-        _ask_for(directory, name, 0)
-        told.append(_scaled(directory, name, f"{name}: asks for no Pod any more; the shard has left"))
-    return told
+        _set_replicas(directory, name, 0)
+        steps.append(_scale_step(directory, name, f"{name}: asks for no Pod any more; the shard has left"))
+    return steps
 
 
 def idle_shards(directory: Directory, k: ClusterState, *, sure_after_s: float) -> list[str]:
-    """The StatefulSets of shards that have left, and that still ask for Pods."""
+    """Return the names of the StatefulSets of drained shards that are not yet scaled to zero."""
     shards = shards_that_left(k, sure_after_s)
-    return [name for name, shard, asked in _asked(directory) if shard in shards and asked != 0]
+    return [name for name, shard, current in _replica_counts(directory) if shard in shards and current != 0]
 
 
 def shards_that_left(k: ClusterState, sure_after_s: float = PATIENCE_S) -> tuple[int, ...]:
-    """The leaving shards whose members hold no key, and know nobody any more. Pure.
+    """Return the shards being removed whose nodes hold no keys and have no peers. Pure.
 
-    One that hasn't answered for `sure_after_s`, and that nobody knows, counts as such: it may itself have found no
-    room. But only where those who answer know whose each slot is; else it may own some.
+    A member also counts as drained if it has been unreachable for `sure_after_s` seconds and no node knows it, because
+    its own Pod may be unschedulable. This applies only if the reachable nodes know the owner of every slot; otherwise
+    the member might own some.
     """
-    left = {member for member, node in k.released.items() if not node.keys and not node.peers}
+    drained = {member for member, node in k.released.items() if not node.keys and not node.peers}
     if not k.free and all(k.ghost_of_id[node_id].member is not None for node_id in k.lost):
-        left |= {m for m in k.unheard if m.shard not in k.draining and k.silent_for(m, sure_after_s)}
-    staying = {member.shard for member in k.spec.leaving if member not in left}
+        drained |= {m for m in k.unheard if m.shard not in k.draining and k.silent_for(m, sure_after_s)}
+    staying = {member.shard for member in k.spec.leaving if member not in drained}
     return tuple(shard for shard in k.spec.leaving_shards if shard not in staying)
 
 
-def _asked(directory: Directory) -> list[tuple[str, int | None, int | None]]:
-    """Each StatefulSet with its shard and for how many Pods it asks, None where it doesn't say."""
-    found: list[tuple[str, int | None, int | None]] = []
+def _replica_counts(directory: Directory) -> list[tuple[str, int | None, int | None]]:
+    """Return (name, shard, `spec.replicas`) for each StatefulSet, with None for an unknown value."""
+    counts: list[tuple[str, int | None, int | None]] = []
     for workload in directory.workloads():
-        name, asked = str(workload["metadata"]["name"]), (workload.get("spec") or {}).get("replicas")
-        found.append((name, shard_of(name, directory.instance), None if asked is None else int(asked)))
-    return found
+        name, current = str(workload["metadata"]["name"]), (workload.get("spec") or {}).get("replicas")
+        counts.append((name, shard_of(name, directory.instance), None if current is None else int(current)))
+    return counts
 
 
-def _scaled(directory: Directory, name: str, message: str) -> CompletedStep:
+def _scale_step(directory: Directory, name: str, message: str) -> CompletedStep:
     """Return the record that reports a change of the replica count of the StatefulSet `name`."""
     shard = shard_of(name, directory.instance)
     return CompletedStep(message, frozenset(() if shard is None else (shard,)))
 
 
-def _ask_for(directory: Directory, name: str, replicas: int) -> None:
+def _set_replicas(directory: Directory, name: str, replicas: int) -> None:
     directory.api.merge(path_of("apps/v1", "statefulsets", directory.namespace, name), {"spec": {"replicas": replicas}})

@@ -18,95 +18,98 @@ from valkeyctl.kube.workloads import Placement, placement_of
 from valkeyctl.operations.session import Session
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Units sent through a network of arcs with limited room, each along the cheapest path that is left.
+# A minimum-cost flow solver.
 #
-# Successive shortest paths: whatever was sent before is rerouted where that is cheaper, so that after each unit the
-# whole costs as little as it can for what was sent.
+# It uses successive shortest paths: each unit may reroute earlier units, so the total cost is minimal after every unit.
 
-_FAR = 1 << 62
+_INFINITY = 1 << 62
 
 
 class Network:
-    """Points are numbered from 0, arcs as they were drawn. Costs are whole numbers, none of them negative."""
+    """A flow network with non-negative integer costs. Vertices are numbered from 0, and arcs in order of creation."""
 
     def __init__(self, points: int) -> None:
-        self._from: list[list[int]] = [[] for _ in range(points)]
-        # An arc and its way back stand side by side: `arc ^ 1` is the other one.
+        self._outgoing: list[list[int]] = [[] for _ in range(points)]
+        # An arc and its residual arc are adjacent, so `arc ^ 1` is the other one of the pair.
         self._head: list[int] = []
-        self._room: list[int] = []
+        self._capacity: list[int] = []
         self._cost: list[int] = []
 
     def draw(self, tail: int, head: int, *, room: int = 1, cost: int = 0) -> int:
-        """An arc from `tail` to `head`; returns its number."""
+        """Add an arc from `tail` to `head` with capacity `room`, and return its index."""
         arc = len(self._head)
-        for point, to, units, each in ((tail, head, room, cost), (head, tail, 0, -cost)):
-            self._from[point].append(len(self._head))
+        for vertex, to, units, unit_cost in ((tail, head, room, cost), (head, tail, 0, -cost)):
+            self._outgoing[vertex].append(len(self._head))
             self._head.append(to)
-            self._room.append(units)
-            self._cost.append(each)
+            self._capacity.append(units)
+            self._cost.append(unit_cost)
         return arc
 
     def widen(self, arc: int) -> None:
-        """Makes room for one more unit. Only where nothing costs anything: what was sent stays where it is, and would
-        have cheaper ways then.
+        """Increase an arc's capacity by one.
+
+        Use this only if all costs are zero. Existing flow is not rerouted, so it might otherwise no longer be minimal.
         """
-        self._room[arc] += 1
+        self._capacity[arc] += 1
 
     def is_full(self, arc: int) -> bool:
-        """Whether no more fits through."""
-        return self._room[arc] == 0
+        """Return whether the arc has no remaining capacity."""
+        return self._capacity[arc] == 0
 
     def send(self, source: int, sink: int) -> bool:
-        """One unit more, along the cheapest path; False, and nothing changed, where there is none."""
-        by = self._paths(source)
-        if by[sink] < 0:
+        """Send one unit along the cheapest path. If there is no path, change nothing and return False."""
+        via_arc = self._shortest_paths(source)
+        if via_arc[sink] < 0:
             return False
-        point = sink
-        while point != source:
-            arc = by[point]
-            self._room[arc] -= 1
-            self._room[arc ^ 1] += 1
-            point = self._head[arc ^ 1]
+        vertex = sink
+        while vertex != source:
+            arc = via_arc[vertex]
+            self._capacity[arc] -= 1
+            self._capacity[arc ^ 1] += 1
+            vertex = self._head[arc ^ 1]
         return True
 
-    def _paths(self, source: int) -> list[int]:
-        """By point, the arc by which the cheapest path comes to it (Bellman and Ford, with a queue); -1 without one."""
-        far, by = [_FAR] * len(self._from), [-1] * len(self._from)
-        waits = [False] * len(self._from)
-        far[source] = 0
+    def _shortest_paths(self, source: int) -> list[int]:
+        """Return the last arc of the cheapest path to each vertex, or -1 if none. Uses Bellman-Ford with a queue."""
+        distance, via_arc = [_INFINITY] * len(self._outgoing), [-1] * len(self._outgoing)
+        queued = [False] * len(self._outgoing)
+        distance[source] = 0
         queue = deque((source,))
         while queue:
-            point = queue.popleft()
-            waits[point] = False
-            for arc in self._from[point]:
-                head, reached = self._head[arc], far[point] + self._cost[arc]
-                if self._room[arc] and reached < far[head]:
-                    far[head], by[head] = reached, arc
-                    if not waits[head]:
-                        waits[head] = True
+            vertex = queue.popleft()
+            queued[vertex] = False
+            for arc in self._outgoing[vertex]:
+                head, new_distance = self._head[arc], distance[vertex] + self._cost[arc]
+                if self._capacity[arc] and new_distance < distance[head]:
+                    distance[head], via_arc[head] = new_distance, arc
+                    if not queued[head]:
+                        queued[head] = True
                         queue.append(head)
-        return by
+        return via_arc
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Which member of each shard is to be its primary, so that no zone and no node holds more primaries than it must.
+# Primary placement as a flow problem.
 #
-# Each primary has a vote: with most of them in one place, the loss of that place leaves nobody to elect their
-# successors. It is a flow: a unit for each shard goes to one of its members' nodes, from there to the node's zone, and
-# no more units through any zone, and then through any node, than it takes. Of all that fit, the cheapest flow moves the
-# fewest roles. So it is the best that there is, found in polynomial time: tenths of a second for 128 shards of six
-# members.
+# Only primaries vote in a cluster failover. If most of them are in one zone or on one Kubernetes node, its loss leaves
+# no majority to elect their successors. Each shard sends one unit to the Kubernetes node of one of its members, and
+# from there to that node's zone. The capacities of zones, and then of nodes, are the smallest that admit all shards.
+# The cheapest such flow needs the fewest switchovers. The result is optimal and takes polynomial time: a few tenths of
+# a second for 128 shards of six members.
 
 Spot = tuple[str, str]
-"""A node or a zone by its name, or a member in whose stead neither is known; first, which of these."""
+"""A failure domain as (kind, name). The kind is "zone", "node", or "member" if the member's node is unknown."""
 
 
 @dataclass(frozen=True)
 class Roles:
-    """Where primaries are and may be, ordinals by shard.
+    """The current and possible primaries, as ordinals keyed by shard.
 
-    `primaries`: who is it now. `able`: who else could take over. `fixed`: who is to be it whatever comes of it, as a
-    person declared. `prefer_zero`: of equally good spreads, one with as many at ordinal 0 as there can be.
+    Attributes:
+        primaries: The current primary.
+        able: The replicas that are eligible for promotion.
+        fixed: The primary that the user pinned, regardless of the spread.
+        prefer_zero: Whether to choose, among equally good spreads, one with the most primaries at ordinal 0.
     """
 
     primaries: Mapping[int, int]
@@ -116,26 +119,30 @@ class Roles:
 
 
 def spread(roles: Roles, placement: Placement) -> dict[int, int]:
-    """Who is to be primary: for each shard that has one, an ordinal. Pure and deterministic.
+    """Return the ordinal of the best primary for each shard that has a primary. Pure and deterministic.
 
-    In this order: the zone with the most has as few as possible; then the node with the most; then, where that is
-    preferred, the most are at ordinal 0; then the fewest roles move; then the ordinals' sum is lowest. Planned again at
-    the result, nothing moves.
+    The objectives, in order of priority, are:
 
-    A node whose zone isn't known is a zone of its own. A member of which it isn't known where it is takes no role over;
-    one that it has it may keep, and then counts as alone at its place.
+    1. The fewest primaries in the fullest zone.
+    2. The fewest primaries on the fullest Kubernetes node.
+    3. The most primaries at ordinal 0, if `prefer_zero` is set.
+    4. The fewest switchovers.
+    5. The lowest sum of ordinals.
+
+    The result is stable: planning again from it changes nothing. A node without a known zone is its own zone. A member
+    without a known node is not promoted; if it is already primary it may stay so, and is its own failure domain.
     """
     shards = sorted(roles.primaries)
     choices = [_choices(roles, placement, shard) for shard in shards]
-    free = [[replace(choice, cost=0) for choice in mine] for mine in choices]
-    in_zone = 1 + _Board(free, in_zone=1, on_node=len(shards)).widen_zones()
-    on_node = 1 + _Board(free, in_zone=in_zone, on_node=1).widen_nodes()
+    zero_cost = [[replace(choice, cost=0) for choice in options] for options in choices]
+    in_zone = 1 + _Board(zero_cost, in_zone=1, on_node=len(shards)).widen_zones()
+    on_node = 1 + _Board(zero_cost, in_zone=in_zone, on_node=1).widen_nodes()
     return dict(zip(shards, _Board(choices, in_zone=in_zone, on_node=on_node).cheapest(), strict=True))
 
 
 @dataclass(frozen=True)
 class _Choice:
-    """A member that may be its shard's primary, where it is, and what that costs in all that comes after the load."""
+    """A candidate for primary, with its location and its cost under objectives 3 to 5 of `spread`."""
 
     ordinal: int
     node: Spot
@@ -144,19 +151,19 @@ class _Choice:
 
 
 def _choices(roles: Roles, placement: Placement, shard: int) -> list[_Choice]:
-    now, fixed = roles.primaries[shard], roles.fixed.get(shard)
+    current, fixed = roles.primaries[shard], roles.fixed.get(shard)
     if fixed is not None:
-        return [_choice(roles, placement, Member(shard, fixed), now)]
+        return [_choice(roles, placement, Member(shard, fixed), current)]
     placed = {ordinal for ordinal in roles.able.get(shard, ()) if Member(shard, ordinal) in placement.nodes}
-    return [_choice(roles, placement, Member(shard, ordinal), now) for ordinal in sorted({now, *placed})]
+    return [_choice(roles, placement, Member(shard, ordinal), current) for ordinal in sorted({current, *placed})]
 
 
 def _choice(roles: Roles, placement: Placement, member: Member, now: int) -> _Choice:
-    # One of what comes first costs more than all shards together can cost in what comes after it.
+    # The weights make one unit of an objective outweigh the total of all lower objectives over all shards.
     shards = len(roles.primaries)
-    astray = int(roles.prefer_zero and member.ordinal != 0)
+    not_zero = int(roles.prefer_zero and member.ordinal != 0)
     moves = int(member.ordinal != now)
-    cost = (astray * (shards + 1) + moves) * (shards * MAX_REPLICAS + 1) + member.ordinal
+    cost = (not_zero * (shards + 1) + moves) * (shards * MAX_REPLICAS + 1) + member.ordinal
     name = placement.nodes.get(member)
     node = ("member", str(member)) if name is None else ("node", name)
     zone = placement.zones.get(name or "")
@@ -164,42 +171,42 @@ def _choice(roles: Roles, placement: Placement, member: Member, now: int) -> _Ch
 
 
 class _Board:
-    """The network: from shards to nodes, from nodes to zones, from zones to the end of all."""
+    """The flow network of a placement, with arcs from shards to Kubernetes nodes, to zones, to the sink."""
 
     def __init__(self, choices: Sequence[Sequence[_Choice]], *, in_zone: int, on_node: int) -> None:
-        """A zone takes `in_zone` units in, and a node `on_node`."""
-        zone_of = {choice.node: choice.zone for mine in choices for choice in mine}
-        # A node without a zone, and the zone that it is then, are two points.
-        nodes = {node: len(choices) + at for at, node in enumerate(zone_of)}
-        zones = {zone: len(choices) + len(nodes) + at for at, zone in enumerate(dict.fromkeys(zone_of.values()))}
+        """Build the network with a capacity of `in_zone` primaries per zone and `on_node` per Kubernetes node."""
+        zone_of = {choice.node: choice.zone for options in choices for choice in options}
+        # A node that is its own zone gets two vertices: one as a node and one as a zone.
+        nodes = {node: len(choices) + index for index, node in enumerate(zone_of)}
+        zones = {zone: len(choices) + len(nodes) + index for index, zone in enumerate(dict.fromkeys(zone_of.values()))}
         self._choices = choices
-        self._end = len(choices) + len(nodes) + len(zones)
-        self._network = Network(self._end + 1)
-        self._ways = [
-            [(self._network.draw(shard, nodes[choice.node], cost=choice.cost), choice.ordinal) for choice in mine]
-            for shard, mine in enumerate(choices)
+        self._sink = len(choices) + len(nodes) + len(zones)
+        self._network = Network(self._sink + 1)
+        self._choice_arcs = [
+            [(self._network.draw(shard, nodes[choice.node], cost=choice.cost), choice.ordinal) for choice in options]
+            for shard, options in enumerate(choices)
         ]
-        self._nodes = [self._network.draw(nodes[node], zones[zone], room=on_node) for node, zone in zone_of.items()]
-        self._zones = [self._network.draw(zone, self._end, room=in_zone) for zone in zones.values()]
+        self._node_arcs = [self._network.draw(nodes[node], zones[zone], room=on_node) for node, zone in zone_of.items()]
+        self._zone_arcs = [self._network.draw(zone, self._sink, room=in_zone) for zone in zones.values()]
 
     def widen_zones(self) -> int:
-        """By how much each zone has to take in more, so that all shards find a place."""
-        return self._fill(self._zones)
+        """Increase the capacity of every zone until all shards are placed, and return the increase."""
+        return self._fill(self._zone_arcs)
 
     def widen_nodes(self) -> int:
-        """The same of each node."""
-        return self._fill(self._nodes)
+        """Increase the capacity of every Kubernetes node until all shards are placed, and return the increase."""
+        return self._fill(self._node_arcs)
 
     def cheapest(self) -> list[int]:
-        """Where there is room for all: the ordinals, by shard, that cost the least together."""
+        """Return each shard's ordinal in the cheapest placement. The capacities must already admit all shards."""
         self._fill(())
-        return [next(ordinal for way, ordinal in ways if self._network.is_full(way)) for ways in self._ways]
+        return [next(ordinal for arc, ordinal in arcs if self._network.is_full(arc)) for arcs in self._choice_arcs]
 
     def _fill(self, narrow: Sequence[int]) -> int:
-        """Finds a place for one shard after the other, and widens what is too narrow for it; returns how often."""
+        """Place each shard in turn, widening the `narrow` arcs whenever it does not fit. Return the total increase."""
         widened = 0
         for shard in range(len(self._choices)):
-            while not self._network.send(shard, self._end):
+            while not self._network.send(shard, self._sink):
                 for arc in narrow:
                     self._network.widen(arc)
                 widened += 1
@@ -207,7 +214,7 @@ class _Board:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Where primaries' roles are to be in the end, by what is declared and by where Kubernetes has put the Pods.
+# Placement for a running cluster.
 
 NO_ZONES = "nodes may not be read (`get` on `nodes`), so that primaries are spread over nodes and not over zones"
 
@@ -220,11 +227,12 @@ def with_roles(
     *,
     first: bool = False,
 ) -> Spec:
-    """The session's specification, its `primaries` where they are to be in the end, as things are now.
+    """Return the session's spec with `primaries` set to the best placement for the Pods' current locations.
 
-    Asks for the nodes only where spreading is declared, or `first`: where a Pod started late when the cluster was
-    formed, its replica got the slots, and most primaries may be on one node. `tell` is told where nodes may not be
-    read, if spreading is declared. Errors: those of the API.
+    The spec is returned unchanged unless spreading is enabled or the cluster was just formed (`first`). A new cluster
+    needs spreading because a Pod that started late loses its slots to another member, which can put most primaries on
+    one Kubernetes node. If spreading is enabled and RBAC forbids reading Nodes, `tell` receives a notice. Raises
+    KubeError.
     """
     declaration = session.declaration
     if not declaration.spread_primaries and not first:
@@ -236,15 +244,15 @@ def with_roles(
 
 
 def spread_roles(spec: Spec, view: View, placement: Placement, *, prefer_zero: bool) -> Spec:
-    """The specification with `primaries` for all shards that have slots; those that it names already come first. Pure.
+    """Return `spec` with a primary chosen for every shard that owns slots. Pinned primaries are kept. Pure.
 
-    As long as anything but roles is to be done, it is left as it is: who is in sync, and where, is about to change, and
-    a role would move twice.
+    The spec is returned unchanged while the cluster needs any other work. The set of synchronized replicas and their
+    locations would be about to change, and a primary might move twice.
     """
-    k = ClusterState(replace(spec, primaries={}), view)
-    if not isinstance(plan(k.spec, view), Done):
+    state = ClusterState(replace(spec, primaries={}), view)
+    if not isinstance(plan(state.spec, view), Done):
         return spec
-    owners = [(shard, owner) for shard in decide_shards(k) if (owner := owner_of(k, shard)) is not None]
+    owners = [(shard, owner) for shard in decide_shards(state) if (owner := owner_of(state, shard)) is not None]
     roles = Roles(
         primaries={shard.index: owner.member.ordinal for shard, owner in owners},
         able={

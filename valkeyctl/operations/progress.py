@@ -52,24 +52,27 @@ class Engine(Protocol):
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What one `up` tells of its work on an instance, whatever its architecture: lines, Events, and the status.
+# Progress reporting, for all topologies.
 
-_BAD = (Phase.DEGRADED, Phase.FAILED, Phase.UNREACHABLE)
+_UNHEALTHY_PHASES = (Phase.DEGRADED, Phase.FAILED, Phase.UNREACHABLE)
 MORE_TIME = "Run it again: it goes on from here. `timeoutSeconds` gives it more time."
-"""What to do where only the time was too short."""
-_MORE_ROOM = (
+"""The remedy for an update that only ran out of time."""
+_BUFFER_REMEDY = (
     "A replica that copies everything again and again, under heavy writes, needs more room for them: a larger memory "
     "limit, or `client-output-buffer-limit` below `config`."
 )
 
 
-class ConvergeFailed(ValkeyctlError):  # noqa: N818 - reads as what happened
-    """The declared state was not reached. Says why, which Pods are in trouble, and what to do."""
+class ConvergeFailed(ValkeyctlError):  # noqa: N818 - named after the event
+    """The desired state was not reached. The message gives the cause, the unhealthy Pods and the remedy."""
 
 
 @dataclass
 class ProgressReporter:
-    """Of one run, which works until `deadline`. `tell` takes progress lines, each of which the next one replaces."""
+    """The reporter of one update, which writes to the Pulumi log, to Events and to the status ConfigMap.
+
+    `tell` receives progress lines, each of which replaces the previous one. `deadline` is the update's deadline.
+    """
 
     api: Api
     place: Place
@@ -82,13 +85,13 @@ class ProgressReporter:
     _told: str = ""
 
     def begin(self, before: InstanceStatus | None, declared: Declared, *, formed: bool, finished: bool) -> None:
-        """Says that the work begins. What was true of the instance before stays until it is known better."""
-        # That it was paused is over, whatever comes next.
-        rested = before is not None and before.phase == Phase.PAUSED
-        phase = before.phase if before and formed and before.phase and not rested else str(Phase.INITIALIZING)
+        """Write the initial status of this update. Values from `before` are kept until they are observed again."""
+        # A Paused phase and its conditions no longer apply once an update starts.
+        was_paused = before is not None and before.phase == Phase.PAUSED
+        phase = before.phase if before and formed and before.phase and not was_paused else str(Phase.INITIALIZING)
         self.status = InstanceStatus(
             phase=phase,
-            conditions=before.conditions if before and not rested else (),
+            conditions=before.conditions if before and not was_paused else (),
             layout=before.layout if before else {},
             primaries=before.primaries if before else {},
             server_version=before.server_version if before else "",
@@ -98,14 +101,14 @@ class ProgressReporter:
             empty=before.empty if before else False,
             shards=before.shards if before else 0,
             declared=declared,
-            # What is kept was seen then, and not now.
-            observed_at=before.observed_at if before and not rested else "",
+            # The retained values keep the time at which they were observed.
+            observed_at=before.observed_at if before and not was_paused else "",
             observer=f"up of {self.place.owner}",
         )
         self.write()
 
     def keep(self, steps: Sequence[CompletedStep]) -> None:
-        """Keeps steps that were done: in the output, in Events, in the status."""
+        """Record completed steps in the Pulumi log, in Events and in the status."""
         for step in steps:
             (self.engine.warn if step.discards_writes else self.engine.info)(step.message)
             self.recorder.step(step.message, step.shards)
@@ -115,7 +118,10 @@ class ProgressReporter:
             self.write()
 
     def progress(self, now: Progress, prefix: str = "", *, more_to_do: bool = False) -> None:
-        """Shows a line, and keeps each step that was done. `more_to_do`: that all is right isn't the end of it."""
+        """Record newly completed steps, and show the progress line if it has changed.
+
+        `more_to_do` suppresses the line for a Ready instance, because the update is not finished yet.
+        """
         self.keep(now.new)
         if now.ready and more_to_do:
             return
@@ -134,7 +140,7 @@ class ProgressReporter:
         layout: Mapping[str, str] | None = None,
         empty: bool = False,
     ) -> None:
-        """Takes note of what was seen at an end, for the status; nothing is written yet."""
+        """Store the final observed state in `status`, without writing the ConfigMap."""
         self.status = replace(
             self.status,
             phase=str(phase),
@@ -148,7 +154,7 @@ class ProgressReporter:
         )
 
     def end_well(self, phase: Phase, summary: str) -> None:
-        """Says that an `up` has come to its good end."""
+        """Mark the update as finished in the status, and emit an Event with `summary`."""
         shards = self.status.declared.shards if self.status.declared else 0
         self.status = replace(self.status, finished=True, shards=shards)
         self.write()
@@ -157,37 +163,46 @@ class ProgressReporter:
     def end_badly(
         self, error: ValkeyctlError, phase: Phase, facts: Sequence[PodFacts], risk: str = ""
     ) -> ValkeyctlError:
-        """Says why the declared state wasn't reached; returns what the user gets to read.
+        """Record a failure in the status and in an Event, and return the error to show to the user.
 
-        `phase`: as it was seen in the end. `facts`: of the Pods, whose troubles are told. `risk`: what must not happen
-        now.
+        LeaseHeld and Interrupted are returned unchanged; any other error becomes ConvergeFailed.
+
+        Args:
+            phase: The last observed phase.
+            facts: The Pods, whose problems are added to the message.
+            risk: A warning to append, such as the Pods that must not restart now.
         """
-        # Servers go on moving slots though the time is over; any other phase would belie how this `up` ended.
-        goes_on = phase is Phase.REBALANCING and isinstance(error, DeadlineExceeded)
-        told = phase if phase in _BAD or goes_on else Phase.FAILED
+        # Servers continue a slot migration after the deadline, so Rebalancing stays accurate. Any other healthy phase
+        # would hide that the update failed.
+        still_migrating = phase is Phase.REBALANCING and isinstance(error, DeadlineExceeded)
+        final_phase = phase if phase in _UNHEALTHY_PHASES or still_migrating else Phase.FAILED
         pod_problems, suffix = trouble(facts), f". {risk}" if risk else ""
-        what = with_pods(error.what, pod_problems) + suffix
-        failure = f"{what}. {error.remedy}".rstrip()
+        message = with_pods(error.what, pod_problems) + suffix
+        failure = f"{message}. {error.remedy}".rstrip()
         details = FailureDetails(
             pod_problems=tuple(pod_problems), summary=f"{error.what}{suffix}. {error.remedy}".rstrip()
         )
         self.status = replace(
-            self.status, phase=str(told), failure=failure, failure_of=self.status.observer, failure_details=details
+            self.status,
+            phase=str(final_phase),
+            failure=failure,
+            failure_of=self.status.observer,
+            failure_details=details,
         )
         self.write()
-        self.recorder.phase(str(told), what, bad=True)
+        self.recorder.phase(str(final_phase), message, bad=True)
         if isinstance(error, LeaseHeld | Interrupted):
             return error
-        # Single steps have less time, which nobody can give them more of.
-        late = isinstance(error, DeadlineExceeded) and time.monotonic() >= self.deadline.at
+        # Suggest a longer timeout only if the overall deadline passed: per-step timeouts are not configurable.
+        timed_out = isinstance(error, DeadlineExceeded) and time.monotonic() >= self.deadline.at
         syncing = isinstance(error, DeadlineExceeded) and WaitReason.REPLICA_SYNC in error.wait_reasons
-        remedy = error.remedy or _remedy(advice(facts), late=late, copies=syncing)
-        # The instance is named in any case.
+        remedy = error.remedy or _remedy(advice(facts), late=timed_out, copies=syncing)
+        # The message already starts with the instance name.
         where = "" if error.where == self.place.instance else error.where
-        return ConvergeFailed(f"{self.place.instance} is {told}: {what}", where=where, remedy=remedy)
+        return ConvergeFailed(f"{self.place.instance} is {final_phase}: {message}", where=where, remedy=remedy)
 
     def write(self) -> None:
-        """Writes the status. It tells people; that it cannot be told must not stop what is being done."""
+        """Write the status ConfigMap. A failure is only reported, because it must not stop the update."""
         try:
             write_status(self.api, self.place.namespace, self.place.instance, self.place.owner, self.status)
         except KubeError as error:
@@ -195,10 +210,12 @@ class ProgressReporter:
 
 
 def _remedy(advised: Sequence[str], *, late: bool, copies: bool) -> str:
-    """What to do about an error that doesn't say it itself. `advised`: what the Pods' troubles call for. `copies`: a
-    replica wasn't in sync yet.
+    """Return a remedy for an error that has none.
+
+    `advised` holds the remedies for Pod problems, `late` is whether the update timed out, and `copies` is whether a
+    replica was still synchronizing.
     """
     if late and not advised:
-        return f"{_MORE_ROOM if copies else 'See whether something named here is to be corrected.'} {MORE_TIME}"
-    todo = "; ".join(advised) or "correct what is named here"
-    return f"{todo[0].upper()}{todo[1:]}. Then run it again; what was done is kept."
+        return f"{_BUFFER_REMEDY if copies else 'See whether something named here is to be corrected.'} {MORE_TIME}"
+    actions = "; ".join(advised) or "correct what is named here"
+    return f"{actions[0].upper()}{actions[1:]}. Then run it again; what was done is kept."

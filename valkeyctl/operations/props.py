@@ -17,7 +17,7 @@ UNKNOWN = "04da6b54-80e4-46f7-96ec-b56ff0331ba9"
 
 
 def is_unknown(value: object) -> bool:
-    """Whether a value, or anything in it, is not known yet at preview."""
+    """Return whether a value, or any value nested in it, is unknown during a preview."""
     if isinstance(value, Mapping):
         return any(is_unknown(v) for v in value.values())  # pyright: ignore[reportUnknownVariableType]
     if isinstance(value, list | tuple):
@@ -26,22 +26,22 @@ def is_unknown(value: object) -> bool:
 
 
 def changed(olds: Props, news: Props, keys: Iterable[str]) -> list[str]:
-    """Those of the declared keys whose values differ. A missing key equals None, 3.0 equals 3; unknown is a change."""
-    return [key for key in keys if is_unknown(news.get(key)) or _plain(olds.get(key)) != _plain(news.get(key))]
+    """Return the `keys` whose values differ. A missing key equals None, 3.0 equals 3, and an unknown value differs."""
+    return [key for key in keys if is_unknown(news.get(key)) or _normalize(olds.get(key)) != _normalize(news.get(key))]
 
 
-def _plain(value: Any) -> Any:
+def _normalize(value: Any) -> Any:
     if isinstance(value, Mapping):
         items: Mapping[Any, Any] = value  # pyright: ignore[reportUnknownVariableType]
-        return {str(k): _plain(v) for k, v in items.items() if v is not None}
+        return {str(k): _normalize(v) for k, v in items.items() if v is not None}
     if isinstance(value, list | tuple):
-        return [_plain(v) for v in value]  # pyright: ignore[reportUnknownVariableType]
+        return [_normalize(v) for v in value]  # pyright: ignore[reportUnknownVariableType]
     return value
 
 
 @dataclass(frozen=True)
 class Place:
-    """Where an instance is, and how to get there. Its repr shows no kubeconfig."""
+    """The location of an instance and the settings to connect to it. The repr omits the kubeconfig."""
 
     namespace: str
     instance: str
@@ -55,7 +55,7 @@ CONNECTION_KEYS = ("context", "kubeconfig", "transport")
 
 
 def place_of(props: Props) -> Place:
-    """The place that the properties name."""
+    """Return the instance location from a resource's properties."""
     return Place(
         namespace=str(props.get("namespace") or ""),
         instance=str(props.get("instance") or ""),
@@ -68,18 +68,25 @@ def place_of(props: Props) -> Place:
 
 @dataclass(frozen=True)
 class Declaration:
-    """What a topology resource declares. `layout` is the planned one, `explicit` says that a person wrote it.
+    """The desired state of a cluster, as given to its `SlotAssignment` resource.
 
-    `node_timeout_ms`: the `cluster-node-timeout` of the servers; None where the program doesn't say it.
-    `persistent`: the members have volumes. `takeover_after_s`: as in the data plane's Spec; None is never.
-    `heal`: the Pods' agents heal the instance between two runs.
-    `migration`: how slots are moved.
-    `live_settings`: what every running server is to have, as it tells it; empty where the program doesn't say it.
-    `version`: the server's, as its image tells it, "" where that tells none. `primaries`: shard → the ordinal that is
-    to be its primary. `spread_primaries`: the roles of all others go where no zone and no node has more of them than it
-    must, and with `prefer_ordinal_zero` to the ordinal 0 where that is as good. `parallel_shards`: in how many shards
-    at a time Pods are replaced. `paused`: no Pod is to run. `new_layout`: slots have other shards than when the
-    instance was last Ready; `more_memory`: its servers are to have a larger `maxmemory` than then.
+    Attributes:
+        layout: The target slots of each shard.
+        explicit: Whether the user wrote `layout`; otherwise it was computed.
+        node_timeout_ms: The servers' `cluster-node-timeout`, or None if the program does not set it.
+        persistent: Whether the members keep their data on volumes.
+        takeover_after_s: See `Spec.takeover_after_s`. None disables takeovers.
+        heal: Whether the agents reconcile the cluster between runs of `pulumi up`.
+        migration: The slot migration settings.
+        live_settings: The directives that every running server must have, in the form that `CONFIG GET` returns.
+        version: The Valkey version according to the image, or "" if it is unknown.
+        primaries: The ordinal of the desired primary, by shard.
+        spread_primaries: Whether to spread the primaries of the other shards over zones and Kubernetes nodes.
+        prefer_ordinal_zero: Whether to prefer ordinal 0 among equally well spread placements.
+        parallel_shards: The number of shards whose Pods a rollout replaces at the same time.
+        paused: Whether all Pods must be stopped.
+        new_layout: Whether the layout has changed since the cluster was last Ready.
+        more_memory: Whether `maxmemory` has been raised since the cluster was last Ready.
     """
 
     place: Place
@@ -108,12 +115,12 @@ class Declaration:
 
 
 def uri_of(host: str, port: int, credentials: Mapping[str, Any] | None) -> str:
-    """Where clients connect, in a form that tells them whether to speak TLS."""
+    """Return the client URI: `valkeys://` if the credentials enable TLS, otherwise `valkey://`."""
     return f"{'valkeys' if (credentials or {}).get('tls') else 'valkey'}://{host}:{port}"
 
 
 def declaration_of(props: Props) -> Declaration:
-    """The declaration that checked properties hold (their `layout` is filled in)."""
+    """Return the desired state from properties that have passed `check`, which fills in `layout`."""
     return Declaration(
         place=place_of(props),
         shards=int(props["shards"]),
@@ -149,12 +156,12 @@ def _migration(told: Mapping[str, Any] | None) -> Migration:
 
 
 def settings_of(settings: Mapping[str, Mapping[str, str]] | None) -> dict[str, str]:
-    """The live settings of `{"live": {name: value}, "restart": …}`."""
+    """Return the `live` part of `{"live": {name: value}, "restart": {name: value}}`."""
     return {str(name): str(value) for name, value in ((settings or {}).get("live") or {}).items()}
 
 
 def layout_of(named: Mapping[str, str]) -> Layout:
-    """The layout of `{"0": "0-5460"}` or `{"s0": "0-5460"}`. Errors: InvalidSlots."""
+    """Parse a layout of the form `{"0": "0-5460"}` or `{"s0": "0-5460"}`. Raises InvalidSlots."""
     try:
         numbered = {int(str(shard).removeprefix("s")): str(slots) for shard, slots in named.items()}
     except ValueError as error:

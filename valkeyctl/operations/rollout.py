@@ -37,30 +37,31 @@ from valkeyctl.operations.rollout_plan import (
 from valkeyctl.operations.session import Session
 
 # ----------------------------------------------------------------------------------------------------------------------
-# For how long disruption budgets have refused to let a Pod go: each plan asks them once, and then another is made.
+# Evictions that a PodDisruptionBudget refuses. Each plan makes one attempt, and then the rollout plans again.
 
 EVICT_S = 120.0
-"""How long a disruption budget may keep a Pod from being evicted, all members being right."""
+"""Seconds for which a PodDisruptionBudget may refuse an eviction while all members are healthy."""
 ASKED_EVERY_S = 0.1
-"""How often a budget is asked, each time for a new plan."""
+"""Minimum seconds between attempts to evict the same Pod."""
 ANEW_AFTER_S = 5.0
-"""Refusals that are further apart aren't one: something else was to be done meanwhile, and may have been the reason."""
+"""Seconds between two refusals after which the timer restarts: other work ran in between, and may have caused them."""
 
 
 @dataclass
 class EvictionRefusals:
-    """Of one run. `where`: whose Pods they are."""
+    """The times of the first and last refused eviction of each Pod in one update. `where` is the instance name."""
 
     where: str
     _first_and_last: dict[str, tuple[float, float]] = field(default_factory=dict[str, tuple[float, float]])
 
     def is_recent(self, fact: PodFacts) -> bool:
-        """Whether this Pod's budget refused a moment ago, and needn't be asked yet."""
+        """Return whether this Pod's eviction was refused too recently to retry."""
         return fact.uid in self._first_and_last and time.monotonic() - self._first_and_last[fact.uid][1] < ASKED_EVERY_S
 
     def note(self, fact: PodFacts, refusal: str, *, deadline: float) -> float:
-        """Takes note of one; returns for how many seconds this Pod has been refused. Errors: Blocked, where that is too
-        long, or the time is over.
+        """Record a refusal, and return the number of seconds for which this Pod's eviction has been refused.
+
+        Raises Blocked after `EVICT_S` seconds, or at `deadline` (monotonic time) if that is earlier.
         """
         now = time.monotonic()
         first, last = self._first_and_last.get(fact.uid, (now, now))
@@ -78,25 +79,29 @@ class EvictionRefusals:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Replaces Pods of a former template, whatever the architecture; whose turn it is, others decide.
+# Replacement of outdated Pods, for all topologies. The planners choose the order.
 
 OBSERVED_S = 30.0
-"""How long the StatefulSets' controller may take to notice what was declared."""
+"""Seconds to wait for the StatefulSet controller to observe the latest generation."""
 TOLD_AFTER_S = 3.0
-"""A Pod counts as Ready some seconds after its server is in sync: what a budget says until then needn't be told."""
+"""Seconds before a refused eviction is reported. Short refusals are normal, because readiness lags replica sync."""
 MAY_GO = "a disruption budget lets its Pod go"
-"""What is waited for after a refusal."""
+"""The wait reason after a refused eviction."""
 FACTS_S = 1.0
-"""How old what is known of the Pods may be while the data plane is at work."""
+"""Maximum age in seconds of the cached Pod state during reconciliation."""
 _REPLACE_POLL_S = 0.1
 
 
 @dataclass(frozen=True)
 class RolloutContext:
-    """What replacing is given to work with.
+    """The callbacks and the deadline that a rollout gets from its update.
 
-    `may_go_on` raises where the work must stop; `did` keeps a step that was done, `warn` shouts one, `tell` shows a
-    line; `replaced` hears whose Pods are new.
+    Attributes:
+        may_go_on: Raises if the update must stop.
+        did: Records a completed step.
+        warn: Logs a warning.
+        tell: Shows a progress line.
+        replaced: Receives the members whose Pods were just evicted or deleted.
     """
 
     may_go_on: Callable[[], None]
@@ -109,7 +114,10 @@ class RolloutContext:
 
 @dataclass
 class PodReplacer:
-    """The Pods of one instance, over one run. `leaving`: members that exist and aren't declared any more."""
+    """The tracker and replacer of one instance's outdated Pods during one update.
+
+    `members` are the desired members. `leaving` are members that still exist but are no longer desired.
+    """
 
     api: Api
     place: Place
@@ -128,34 +136,38 @@ class PodReplacer:
 
     @property
     def outdated(self) -> list[PodFacts]:
-        """The Pods of a former template, as last seen, and those that can't start by former settings."""
+        """Return the Pods last seen with an old template, or crash-looping on old settings (see `fails_by`)."""
         return [fact for fact in self.facts if fact.outdated]
 
     @property
     def progress(self) -> str:
-        """How far it is, to go before a line of progress; "" where nothing is rolled."""
+        """Return a prefix for progress lines that counts the replaced Pods, or "" if there is no rollout."""
         return f"{self._total - len(self.outdated)} of {self._total} Pods are new; " if self._total else ""
 
     def look(self, *, if_older_than_s: float = 0.0) -> None:
-        """Reads the facts of all members' Pods, unless they are known well enough."""
+        """Refresh the cached state of the members' Pods if it is at least `if_older_than_s` seconds old."""
         if time.monotonic() - self.looked_at < if_older_than_s:
             return
         facts = pod_facts(self.directory, self.members)
-        self.facts = [replace(one, outdated=True) if fails_by(one, self._settings_at) else one for one in facts]
+        self.facts = [replace(fact, outdated=True) if fails_by(fact, self._settings_at) else fact for fact in facts]
         self.looked_at = time.monotonic()
         self._total = max(self._total, len(self.outdated))
 
     def follow(self, *, missing: bool) -> None:
-        """Looks again, now and then, while Pods are outdated or a member is `missing`: one that can't start by former
-        settings shows it only between two of its starts.
+        """Refresh the Pod state every `FACTS_S` seconds while a Pod is outdated or a member is `missing`.
+
+        Polling is needed because a Pod that fails on old settings reports CrashLoopBackOff only between restarts.
         """
         if missing or self.outdated:
             self.look(if_older_than_s=FACTS_S)
 
     def await_controllers(self) -> None:
-        """Which Pods are outdated can be told only when the StatefulSets' controller has seen the newest templates."""
+        """Wait until the StatefulSet controller has observed the latest templates, then read the Pods.
+
+        Outdated Pods cannot be identified before that. Raises Blocked after `OBSERVED_S` seconds or at the deadline.
+        """
         until = min(time.monotonic() + OBSERVED_S, self.hands.deadline.at)
-        while unseen := [name_of(one) for one in self.directory.workloads() if not is_observed(one)]:
+        while unseen := [name_of(workload) for workload in self.directory.workloads() if not is_observed(workload)]:
             self.hands.may_go_on()
             if time.monotonic() >= until:
                 raise Blocked(
@@ -169,7 +181,7 @@ class PodReplacer:
         self.look()
 
     def late(self, why: str) -> DeadlineExceeded:
-        """What a person is told where the time is over before all Pods are new."""
+        """Return the error for a rollout that ran out of time. `why` is what it was waiting for, or ""."""
         return DeadlineExceeded(
             f"not all Pods were replaced in time: {len(self.outdated)} of {self._total} are left"
             f"{f': {why}' if why else ''}",
@@ -178,107 +190,108 @@ class PodReplacer:
         )
 
     def replace(self, step: Replace) -> bool:
-        """Evicts these members' Pods; deletes them where they serve nothing. Whether any goes.
+        """Evict the Pods in `step`, or delete them if they run no server. Return whether any Pod was removed.
 
-        A budget is asked once, and what it refuses is left: what was safe when this was planned needn't be at the next
-        try. Errors: Blocked, where it has refused for too long; those of the API.
+        Stops at the first refused eviction without retrying, because the step may no longer be safe by then. Raises
+        Blocked if a PodDisruptionBudget has refused for too long, or KubeError.
         """
         facts = {fact.member: fact for fact in self.facts}
-        gone: list[Member] = []
+        removed: list[Member] = []
         for member in step.members:
             self.hands.may_go_on()
             fact = facts[member]
             if step.idle:
                 delete_now(self.api, self.place.namespace, fact.pod, uid=fact.uid)
-            elif not self._evict(fact, ours=bool(gone)):
+            elif not self._evict(fact, ours=bool(removed)):
                 break
-            gone.append(member)
+            removed.append(member)
             if step.loses:
                 self.hands.warn(f"{fact.pod}: the data goes with the Pod, as `allowDataLoss` permits")
-            why = f", which couldn't start ({fact.reason or fact.phase})" if step.idle else ""
-            self.hands.did(CompletedStep(f"{member}: replace its Pod{why}", frozenset({member.shard})))
-        if gone:
-            self.hands.replaced(gone)
-            # What is known of these Pods is known to be wrong now.
+            detail = f", which couldn't start ({fact.reason or fact.phase})" if step.idle else ""
+            self.hands.did(CompletedStep(f"{member}: replace its Pod{detail}", frozenset({member.shard})))
+        if removed:
+            self.hands.replaced(removed)
+            # Invalidate the cached Pod state.
             self.looked_at = float("-inf")
-        return bool(gone)
+        return bool(removed)
 
     def _evict(self, fact: PodFacts, *, ours: bool) -> bool:
-        """Whether the Pod goes. `ours`: Pods of other shards were evicted in the same step.
+        """Try to evict a Pod, and return whether it was removed. `ours` is whether this step already removed a Pod.
 
-        The instance's own budget allows one Pod at a time. Where a person allowed several shards at a time, or a Pod
-        that is leaving isn't Ready and never may be, that this budget alone refuses is no reason to wait: the plan has
-        weighed all that it protects.
+        The instance's own PodDisruptionBudget allows one disruption at a time. It is bypassed by deleting the Pod if
+        the step covers several shards, as the user allowed, or if a departing Pod is not Ready and may never be. This
+        is safe because the planner has already checked everything that this budget protects.
         """
         if self._refusals.is_recent(fact):
             return False
         refusal = evict(self.api, self.place.namespace, fact.pod, uid=fact.uid)
         if not refusal:
             return True
-        of_ours = f"disruption budget {self.place.instance} needs" in refusal
-        if of_ours and (ours or self._leavers_arent_ready()):
+        by_own_pdb = f"disruption budget {self.place.instance} needs" in refusal
+        if by_own_pdb and (ours or self._has_unready_departing_pod()):
             delete_now(self.api, self.place.namespace, fact.pod, uid=fact.uid)
             return True
         if self._refusals.note(fact, refusal, deadline=self.hands.deadline.at) >= TOLD_AFTER_S:
             self.hands.tell(f"{self.progress}{fact.pod} may not be evicted yet: {refusal}")
         return False
 
-    def _leavers_arent_ready(self) -> bool:
+    def _has_unready_departing_pod(self) -> bool:
         return bool(self.leaving) and any(not fact.ready for fact in pod_facts(self.directory, self.leaving))
 
 
 def is_observed(workload: Object) -> bool:
-    """Whether a StatefulSet's status is about what is declared in it now."""
-    wanted = (workload.get("metadata") or {}).get("generation")
-    seen = (workload.get("status") or {}).get("observedGeneration")
-    return wanted is None or int(seen or 0) >= int(wanted)
+    """Return whether a StatefulSet's `observedGeneration` has reached its `generation`."""
+    generation = (workload.get("metadata") or {}).get("generation")
+    observed = (workload.get("status") or {}).get("observedGeneration")
+    return generation is None or int(observed or 0) >= int(generation)
 
 
 def changed_at(item: Object) -> str:
-    """When an object was changed last, as Kubernetes writes times; "" where it doesn't tell. Pure."""
+    """Return the latest timestamp in an object's `managedFields`, or "" if there is none. Pure."""
     fields = (item.get("metadata") or {}).get("managedFields") or []
-    return max((str(one.get("time") or "") for one in fields), default="")
+    return max((str(entry.get("time") or "") for entry in fields), default="")
 
 
 def fails_by(fact: PodFacts, settings_at: str) -> bool:
-    """Whether a Pod's server ends at each start, and the settings have changed since the Pod was made.
+    """Return whether a Pod's server is crash-looping and the settings changed (at `settings_at`) after its creation.
 
-    It keeps those that it began with until a server has taken others. Those that running servers are told aren't part
-    of the template: once they are corrected, nothing else would replace it.
+    A Pod keeps its initial settings until a running server has accepted new ones. Live settings are not part of the Pod
+    template, so correcting them would not otherwise replace the Pod.
     """
     crashes = fact.reason == "CrashLoopBackOff" and fact.container == SERVER_CONTAINER and not fact.server_runs
     return crashes and fact.made_at < settings_at
 
 
 def name_of(workload: Object) -> str:
-    """The name of a StatefulSet."""
+    """Return the name of a StatefulSet."""
     return str(workload["metadata"]["name"])
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The planner for the time in which a roll moves roles.
+# Switchovers during a cluster rollout.
 
 
 @dataclass
 class MovingRoles:
-    """Plans roles alone, for one converge. Done also where these only wait while something else is to be put right.
+    """A planner that performs only switchovers. Use one instance per reconcile loop.
 
-    So the roll gets its turn back, has that healed, and decides anew who is to take over: a Pod that came back empty
-    meanwhile is waited for in vain as long as nobody attaches it. Not at once: each handover passes through states in
-    which there is nothing to do for a moment, and the next role is to move right after it.
+    It also returns Done if the switchovers are only waiting while the cluster needs another repair. The rollout then
+    reconciles the cluster and picks the candidates again. Otherwise it could wait forever for a Pod that restarted
+    empty and that nothing attaches as a replica. It gives up only after `SETTLE_S` seconds, because every switchover
+    passes through brief idle states and the next switchover should follow immediately.
     """
 
     _stuck_since: float | None = None
 
     def __call__(self, spec: Spec, view: View) -> Plan:
-        """See `plan_roles`."""
-        what = plan_roles(spec, view)
-        if not _only_waits(what) or isinstance(plan(replace(spec, primaries={}, slots_stay=True), view), Done):
+        """Return the plan of `plan_roles`, or Done if it has stalled."""
+        planned = plan_roles(spec, view)
+        if not _only_waits(planned) or isinstance(plan(replace(spec, primaries={}, slots_stay=True), view), Done):
             self._stuck_since = None
-            return what
+            return planned
         now = time.monotonic()
         self._stuck_since = self._stuck_since or now
-        return Done() if now - self._stuck_since >= SETTLE_S else what
+        return Done() if now - self._stuck_since >= SETTLE_S else planned
 
 
 def _only_waits(what: Plan) -> bool:
@@ -286,24 +299,24 @@ def _only_waits(what: Plan) -> bool:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Carries a roll out: looks, has `rolling` decide, evicts Pods, moves roles; between two steps the data plane heals.
+# The cluster rollout loop: reconcile, call `plan_roll`, then evict Pods or switch primaries over.
 #
-# It runs inside the converge of an `up`, under its Lease: no agent does anything meanwhile but guard its own server.
+# The loop runs under the Lease of `pulumi up`, so the agents only guard their own servers in the meantime.
 
 Decide = Callable[[Spec, View], Plan]
 Converge = Callable[[Spec, Decide, float], View]
-"""Brings Valkey to a Spec with a planner, within so many seconds."""
+"""A function that reconciles the cluster to a Spec with the given planner, within a timeout in seconds."""
 
 HANDOVER_S, ONE_MORE_S = 60.0, 6.0
-"""How long a role may take to move; each that moves with it may need a second try of the servers."""
+"""Seconds allowed for one switchover, and extra seconds for each further one, which the servers may have to retry."""
 PLACINGS = 3
-"""How often roles are placed in one `up`, should Pods be put elsewhere meanwhile."""
+"""Maximum rounds of primary placement in one update, in case Pods are rescheduled in between."""
 _PAUSE_S = 0.1
 
 
 @dataclass
 class Rollout:
-    """One roll; also of nothing, where all Pods are of the newest template."""
+    """The rolling update of a cluster. If no Pod is outdated, it only reconciles and places the primaries."""
 
     session: Session
     terms: Terms
@@ -313,54 +326,54 @@ class Rollout:
     _slots_wait: bool = False
 
     def run(self, *, slots_wait: bool = False) -> View:
-        """Brings Valkey to what is declared, and every Pod to the newest template; returns the last look.
+        """Reconcile the cluster, replace all outdated Pods, and return the final observed state.
 
-        `slots_wait`: they need memory that only new Pods have, and move after these have come.
-        Idempotent and resumable. Errors: Blocked, DeadlineExceeded, those of the API, what `may_go_on` raises.
+        Idempotent and resumable. `slots_wait` postpones slot migration until the Pods are replaced, for slots that need
+        the larger memory of the new Pods. Raises Blocked, DeadlineExceeded, KubeError, or the errors of `may_go_on`.
         """
         self.pods.await_controllers()
         if slots_wait and self.pods.outdated:
             self._slots_wait = True
             self._roll(replace(self.session.spec, slots_stay=True))
             self._slots_wait = False
-        return self._place_roles(self._roll(self.session.spec))
+        return self._place_primaries(self._roll(self.session.spec))
 
     @property
     def has_more_to_do(self) -> bool:
-        """Whether this isn't the end when Valkey is as the data plane was asked for."""
+        """Return whether Pod replacements or postponed slot migrations remain."""
         return self._slots_wait or bool(self.pods.outdated)
 
     def _roll(self, spec: Spec) -> View:
-        # Where primaries are to be in the end counts when all else is done: until then roles move as the roll needs.
-        rolled = replace(spec, primaries={})
+        # Ignore the desired primaries for now: the rollout moves primaries as needed, and they are placed afterward.
+        rollout_spec = replace(spec, primaries={})
         while True:
             self.pods.hands.may_go_on()
-            view = self._converge(rolled, self.decide)
+            view = self._converge(rollout_spec, self.decide)
             if not self.pods.outdated:
                 return view
             self.pods.look()
             step = plan_roll(spec, view, states(self.pods.facts), self.terms)
-            if isinstance(step, Finished) and isinstance(plan(rolled, view), Done):
+            if isinstance(step, Finished) and isinstance(plan(rollout_spec, view), Done):
                 return view
-            self._take(step, rolled)
+            self._execute(step, rollout_spec)
             if time.monotonic() >= self.pods.hands.deadline.at:
                 raise self.pods.late(self._why)
 
     def decide(self, spec: Spec, view: View) -> Plan:
-        """The data plane's plan; but Done, so that the roll gets its turn, as soon as a Pod is to be replaced."""
+        """Return the reconcile plan, or Done to hand control back to the rollout as soon as a Pod can be replaced."""
         self.pods.follow(missing=bool(view.missing))
         if not self.pods.outdated:
             return plan(spec, view)
-        what = plan(upgraded_first(spec, view, outdated=bool(self.pods.outdated)), view)
-        if isinstance(what, Done):
-            return what
-        return Done() if isinstance(plan_roll(spec, view, states(self.pods.facts), self.terms), Replace) else what
+        planned = plan(upgraded_first(spec, view, outdated=bool(self.pods.outdated)), view)
+        if isinstance(planned, Done):
+            return planned
+        return Done() if isinstance(plan_roll(spec, view, states(self.pods.facts), self.terms), Replace) else planned
 
-    def _try_again(self, spec: Spec, view: View) -> Plan:
-        """After a budget's refusal: asks it again for as long as the Pod is still the next one to be replaced.
+    def _retry_eviction(self, spec: Spec, view: View) -> Plan:
+        """Retry a refused eviction for as long as the planner still calls for a replacement.
 
-        Done when it goes, and as soon as anything else comes first: a member may be lost, or come back empty, and this
-        one be the last copy.
+        Returns Done when a Pod is removed or when another step takes priority. Replanning on every attempt matters:
+        another member may have failed or restarted empty, which leaves this Pod with the only copy.
         """
         self.pods.look(if_older_than_s=ASKED_EVERY_S)
         step = plan_roll(spec, view, states(self.pods.facts), self.terms)
@@ -368,11 +381,11 @@ class Rollout:
             return Done()
         return Steps((Wait(step.members[0], MAY_GO),))
 
-    def _place_roles(self, view: View) -> View:
-        """Last of all: moves roles to where they are to be, by where the Pods are now that all are as they should be.
+    def _place_primaries(self, view: View) -> View:
+        """Switch primaries over to their final members, based on where the Pods run after the rollout.
 
-        Looked at again afterwards: a Pod may have been put elsewhere meanwhile. Where that goes on, it is for the next
-        `up`.
+        Repeats up to `PLACINGS` times, because a Pod may be rescheduled in the meantime. Any remaining imbalance is
+        left to the next update.
         """
         first = not self.session.spec.formed
         for _ in range(PLACINGS):
@@ -387,14 +400,14 @@ class Rollout:
     def _converge(self, spec: Spec, decide: Decide, at_most_s: float = float("inf")) -> View:
         return self.converge(spec, decide, at_most_s)
 
-    def _take(self, step: Next, rolled: Spec) -> None:
+    def _execute(self, step: Next, rolled: Spec) -> None:
         self._why = step.why if isinstance(step, Await) else ""
         match step:
             case Replace():
                 if not self.pods.replace(step):
-                    self._converge(rolled, self._try_again)
+                    self._converge(rolled, self._retry_eviction)
             case MoveRoles(primaries=primaries):
-                # They move one after the other.
+                # The switchovers run sequentially.
                 within_s = HANDOVER_S + (len(primaries) - 1) * ONE_MORE_S
                 self._converge(replace(rolled, primaries=dict(primaries)), MovingRoles(), within_s)
             case Refuse(reason=reason, remedy=remedy):

@@ -19,12 +19,12 @@ from valkeyctl.dataplane.view import NodeView, Role, View
 from valkeyctl.kube.pods import PodFacts
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What a roll goes by and what it does, whatever the architecture: frozen records.
+# Planner inputs and steps, for all topologies.
 
 
 @dataclass(frozen=True)
 class PodState:
-    """A member's Pod, as far as a roll goes by it. `runs`: its server's process runs, whether or not it answers."""
+    """The state of a member's Pod. `runs` is whether the server process is running, even if it does not respond."""
 
     member: Member
     exists: bool = True
@@ -35,14 +35,16 @@ class PodState:
 
 @dataclass(frozen=True)
 class Finished:
-    """No Pod is of a former template."""
+    """The result when no Pod is outdated."""
 
 
 @dataclass(frozen=True)
 class Replace:
-    """Replace these Pods now, all of them at once.
+    """A step that replaces these Pods at the same time.
 
-    `idle`: they serve nothing, and no disruption budget has to agree. `loses`: their shards' data goes with them.
+    Attributes:
+        idle: The Pods run no server, so they are deleted regardless of any PodDisruptionBudget.
+        loses: The Pods hold the only copy of their shards' data, which is lost.
     """
 
     members: tuple[Member, ...]
@@ -52,21 +54,21 @@ class Replace:
 
 @dataclass(frozen=True)
 class Await:
-    """Nothing may be replaced yet; `why`, for people."""
+    """A step that waits because no Pod can be replaced safely yet. `why` is shown to the user."""
 
     why: str
 
 
 @dataclass(frozen=True)
 class Refuse:
-    """Nothing more may be replaced without a person."""
+    """A step that stops the rollout until the user intervenes."""
 
     reason: str
     remedy: str
 
 
 def states(facts: Sequence[PodFacts], *, revision: str = "") -> Mapping[Member, PodState]:
-    """What a roll goes by, of the facts of Pods. `revision`: as it will be when that template is written."""
+    """Return the planner's input for each Pod. A `revision` evaluates them against a template not yet applied."""
     return {
         fact.member: PodState(
             fact.member,
@@ -80,8 +82,10 @@ def states(facts: Sequence[PodFacts], *, revision: str = "") -> Mapping[Member, 
 
 
 def _outdated(fact: PodFacts, revision: str) -> bool:
-    """Where the StatefulSet has another template still, Pods are of the declared one that are made by it: those that a
-    roll has reached, or hadn't when it was taken back.
+    """Return whether a Pod is outdated relative to `revision`.
+
+    If the StatefulSet still has another template, compare the Pod's own revision. It can already match, for example
+    when a partial rollout is reverted.
     """
     if fact.phase == "Absent" or revision == fact.newest:
         return fact.outdated
@@ -89,39 +93,39 @@ def _outdated(fact: PodFacts, revision: str) -> bool:
 
 
 def idle_ones(pods: Mapping[Member, PodState]) -> tuple[Member, ...]:
-    """The Pods of a former template that run no server.
+    """Return the members whose Pod is outdated and runs no server.
 
-    Whatever keeps them from starting, their own template can't be mended any more. They hold nothing that a volume
-    doesn't keep, so all go at once: that is what a corrected config is waiting for.
+    An old template can no longer be fixed, so only a replacement helps these Pods. They hold no data outside their
+    volumes, so all of them can be replaced at once. This is how a corrected configuration reaches them.
     """
     return tuple(m for m, pod in pods.items() if pod.outdated and pod.exists and not pod.terminating and not pod.runs)
 
 
 def absent_ones(pods: Mapping[Member, PodState]) -> frozenset[Member]:
-    """The members without a Pod that runs a server, or whose Pod is about to go."""
+    """Return the members whose Pod is absent, is terminating or runs no server."""
     return frozenset(m for m, pod in pods.items() if not pod.exists or pod.terminating or not pod.runs)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# A server of an older release line can't read what one of a newer line has written: versions only go up. Pure.
+# The downgrade check. A server cannot read data that a newer minor version has written.
 
 
 class Versioned(Protocol):
-    """A server of any architecture, as it was seen."""
+    """An observed server of any topology."""
 
     @property
     def member(self) -> Member:
-        """The place that it has."""
+        """Return the member that runs the server."""
         ...
 
     @property
     def role(self) -> Role:
-        """What it calls itself."""
+        """Return the role that the server reports."""
         ...
 
     @property
     def version(self) -> str:
-        """The server's version, "9.1.2"."""
+        """Return the server's version, such as "9.1.2"."""
         ...
 
 
@@ -133,10 +137,11 @@ def downgrades(
     nodes: Iterable[NodeT],
     declared: tuple[int, int] | None,
 ) -> list[NodeT]:
-    """The nodes whose data a server of the declared line couldn't read.
+    """Return the nodes whose data a server of the `declared` (major, minor) version could not read.
 
-    Primaries of a newer line, whose replicas take a copy; and with volumes replicas too, which find their own files
-    again. A replica without a volume comes back empty, so an upgrade that went no further can still be taken back.
+    These are the primaries that run a newer version, because replicas synchronize from them. With persistence, newer
+    replicas count too, because they reload their own files. A replica without persistence restarts empty, so an upgrade
+    that has reached only such replicas can still be reverted.
     """
     if declared is None:
         return []
@@ -145,17 +150,17 @@ def downgrades(
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What a roll does next: a pure function of what Kubernetes says of the Pods and what Valkey says of itself.
+# The cluster rollout planner.
 #
-# A roll brings Pods to their StatefulSet's newest template without taking away what serves: what doesn't run first,
-# then a shard's replicas, each in sync before the next, then its primary, which hands its role over first; one shard
-# after the other, or as many at a time as is declared. It is planned anew from every look, so it can be stopped
-# anywhere.
+# A rollout moves Pods to the latest template without interrupting service. It first replaces Pods that run no server.
+# Then, for each shard, it replaces the replicas one by one, waiting for each to synchronize, switches the primary over,
+# and replaces the former primary. It works on `parallel_shards` shards at a time. Every step is planned from freshly
+# observed state, so a rollout can be interrupted at any point.
 
 
 @dataclass(frozen=True)
 class Terms:
-    """How a roll is to go. `version`: the line that is declared, (9, 1); None where the image tells none."""
+    """The parameters of a rollout. `version` is the desired (major, minor) version, or None if it is unknown."""
 
     parallel_shards: int = 1
     version: tuple[int, int] | None = None
@@ -163,7 +168,7 @@ class Terms:
 
 @dataclass(frozen=True)
 class MoveRoles:
-    """Have these members take their primaries' roles over, before those are replaced. `primaries`: shard → ordinal."""
+    """A step that switches primaries over before their replacement. `primaries` maps shard to the new ordinal."""
 
     primaries: Mapping[int, int]
 
@@ -172,64 +177,66 @@ Next = Finished | Replace | MoveRoles | Await | Refuse
 
 
 def plan_roll(spec: Spec, view: View, pods: Mapping[Member, PodState], terms: Terms) -> Next:
-    """What the roll does next. Pure and deterministic; Finished at the goal.
+    """Return the next rollout step, or Finished if no Pod is outdated. Pure and deterministic.
 
-    What is returned is safe in this very state alone: look again after it.
+    The step is safe only in the given state. Observe again after executing it.
     """
     outdated = [member for member, pod in pods.items() if pod.outdated and pod.exists and not pod.terminating]
     if idle := idle_ones(pods):
         return Replace(idle, idle=True)
     if not any(pod.outdated for pod in pods.values()):
         return Finished()
-    k = ClusterState(replace(upgraded_first(spec, view, outdated=True), primaries={}), view)
-    shards = decide_shards(k)
-    what = plan(k.spec, k.view)
-    troubled = _troubled(k, what, pods)
-    if troubled:
-        hopeless = _replaceable(shards, k, pods, troubled, terms.parallel_shards)
-        return Replace(hopeless) if hopeless else Await(_why(what, pods, troubled))
-    if refusal := _refusal(k, shards, outdated, terms):
+    state = ClusterState(replace(upgraded_first(spec, view, outdated=True), primaries={}), view)
+    shards = decide_shards(state)
+    planned = plan(state.spec, state.view)
+    unhealthy = _unhealthy_members(state, planned, pods)
+    if unhealthy:
+        replaceable = _replaceable(shards, state, pods, unhealthy, terms.parallel_shards)
+        return Replace(replaceable) if replaceable else Await(_wait_reason(planned, pods, unhealthy))
+    if refusal := _downgrade_refusal(state, shards, outdated, terms):
         return refusal
-    return _next(k, shards, outdated, spec, terms)
+    return _next_step(state, shards, outdated, spec, terms)
 
 
 def slots_come_last(spec: Spec, view: View, pods: Mapping[Member, PodState], version: str) -> bool:
-    """Whether slots will wait until Pods are replaced (`upgraded_first`), once `up` has made the shards that aren't
-    there yet.
+    """Return whether slot migration will wait for the rollout (see `upgraded_first`) once new shards exist.
 
-    These start by the declared `version` ("" where the image tells none), and take no slot before they run.
+    New shards start with the desired `version` ("" if unknown), and receive no slots before they run.
     """
     if not any(pod.outdated for pod in pods.values()):
         return False
     if upgraded_first(spec, view, outdated=True).slots_stay:
         return True
-    new = any(
+    adds_shard = any(
         slots and not any(member in pods and pods[member].exists for member in spec.shard_members(shard))
         for shard, slots in enumerate(spec.layout)
     )
-    others = {line_of(node.version) for node in view.nodes.values()} - {line_of(version)}
-    return new and bool(line_of(version) and others)
+    other_versions = {line_of(node.version) for node in view.nodes.values()} - {line_of(version)}
+    return adds_shard and bool(line_of(version) and other_versions)
 
 
-def _troubled(k: ClusterState, what: Plan, pods: Mapping[Member, PodState]) -> frozenset[Member]:
-    """The members that something is wrong with, in the eyes of Kubernetes or of Valkey; empty when all is right.
+def _unhealthy_members(k: ClusterState, what: Plan, pods: Mapping[Member, PodState]) -> frozenset[Member]:
+    """Return the members that are unhealthy in Kubernetes or in Valkey.
 
-    Every member but those on their way out stands in a step of the data plane's plan when it isn't as it should be.
+    A desired member is unhealthy in Valkey if a step of the reconcile plan affects it. If the plan is blocked, all
+    members count as unhealthy.
     """
     absent = absent_ones(pods)
     unknown = {member for member in k.spec.members if member not in pods}
     if isinstance(what, Done):
         return frozenset(absent | unknown)
     if isinstance(what, Steps) and what.blocked is None:
-        told = {member for step in what.steps for member in _concerned(k, step)}
-        return frozenset(absent | unknown | told)
+        in_plan = {member for step in what.steps for member in _affected_members(k, step)}
+        return frozenset(absent | unknown | in_plan)
     return frozenset(k.spec.members)
 
 
-def _concerned(k: ClusterState, step: object) -> tuple[Member, ...]:
-    """Whom a step is about: of two members that are at odds, the one that owns no slots."""
-    found = [one for one in (getattr(step, "member", None), getattr(step, "to", None)) if isinstance(one, Member)]
-    return tuple(one for one in found if one not in k.owned) or tuple(found)
+def _affected_members(k: ClusterState, step: object) -> tuple[Member, ...]:
+    """Return the members that a step affects. If it involves two, prefer the one that owns no slots."""
+    members = [
+        member for member in (getattr(step, "member", None), getattr(step, "to", None)) if isinstance(member, Member)
+    ]
+    return tuple(member for member in members if member not in k.owned) or tuple(members)
 
 
 def _replaceable(
@@ -239,41 +246,42 @@ def _replaceable(
     troubled: frozenset[Member],
     at_a_time: int,
 ) -> tuple[Member, ...]:
-    """The troubled members, where they are outdated, own nothing, and their shards are served by others or have no
-    slots: of as many shards as may be replaced at a time, one each.
+    """Return the unhealthy members to replace now: one per shard, for at most `at_a_time` shards.
 
-    So it is when a server runs and doesn't answer, or can't follow a primary of a newer version: waiting heals neither.
-    But it may also be a moment in which a node is slow: then these are good copies. Empty where anything else is wrong
-    too.
+    Returns none unless every unhealthy member is outdated and its shard has either a healthy primary or no slots. This
+    covers a server that hangs or that cannot replicate from a newer primary; waiting fixes neither. The number is
+    limited because the members may only be slow for a moment, and hold valid copies.
     """
     for member in troubled:
         pod = pods.get(member)
         if pod is None or not pod.outdated or not pod.exists or pod.terminating:
-            return ()  # One that is leaving is among them, too: it has no place in the roll.
+            return ()  # Includes members being removed, which are not part of the rollout.
         shard = shards[member.shard]
         owner = owner_of(k, shard)
         if k.lost or not (owns_nothing(k, shard) if owner is None else owner.member not in troubled):
             return ()
-    # As with the others: from the highest ordinal down.
-    next_of = {member.shard: member for member in sorted(troubled)}
-    return tuple(next_of[shard] for shard in sorted(next_of)[:at_a_time])
+    # Replace the highest ordinal first, as for healthy replicas.
+    highest_by_shard = {member.shard: member for member in sorted(troubled)}
+    return tuple(highest_by_shard[shard] for shard in sorted(highest_by_shard)[:at_a_time])
 
 
-def _why(what: Plan, pods: Mapping[Member, PodState], troubled: frozenset[Member]) -> str:
+def _wait_reason(what: Plan, pods: Mapping[Member, PodState], troubled: frozenset[Member]) -> str:
     if isinstance(what, Blocked):
         return what.reason
     if isinstance(what, Steps):
         return "; ".join([*what.describe()[:3], *([what.blocked.reason] if what.blocked else [])])
-    gone = [str(member) for member in sorted(troubled) if member not in pods or not pods[member].exists]
-    return f"Pods are missing: {', '.join(gone)}" if gone else "Pods are being replaced"
+    missing = [str(member) for member in sorted(troubled) if member not in pods or not pods[member].exists]
+    return f"Pods are missing: {', '.join(missing)}" if missing else "Pods are being replaced"
 
 
-def _refusal(k: ClusterState, shards: Sequence[Shard], outdated: Sequence[Member], terms: Terms) -> Refuse | None:
-    shards_rolled = {member.shard for member in outdated}
+def _downgrade_refusal(
+    k: ClusterState, shards: Sequence[Shard], outdated: Sequence[Member], terms: Terms
+) -> Refuse | None:
+    affected_shards = {member.shard for member in outdated}
     newer = [
         node
         for shard in shards
-        if shard.index in shards_rolled
+        if shard.index in affected_shards
         for node in downgrades(k.spec.persistent, shard.nodes, terms.version)
     ]
     if newer:
@@ -286,54 +294,55 @@ def _refusal(k: ClusterState, shards: Sequence[Shard], outdated: Sequence[Member
     return None
 
 
-def _next(k: ClusterState, shards: Sequence[Shard], outdated: Sequence[Member], spec: Spec, terms: Terms) -> Next:
-    """The next step where all is well: of the shards that are due, all replicas first, then the primaries' roles."""
-    of_shard = {shard.index: [m for m in outdated if m.shard == shard.index] for shard in shards}
-    due = sorted(
-        (index for index, mine in of_shard.items() if mine), key=lambda i: (not is_begun(spec, of_shard[i]), i)
+def _next_step(k: ClusterState, shards: Sequence[Shard], outdated: Sequence[Member], spec: Spec, terms: Terms) -> Next:
+    """Return the next step for a healthy cluster: replace the pending shards' replicas, then switch primaries over."""
+    outdated_by_shard = {shard.index: [m for m in outdated if m.shard == shard.index] for shard in shards}
+    pending = sorted(
+        (index for index, members in outdated_by_shard.items() if members),
+        key=lambda i: (not is_begun(spec, outdated_by_shard[i]), i),
     )
-    if spec.replicas == 0 and not owns_nothing(k, shards[due[0]]):
-        return _alone(k, of_shard[due[0]][0])
+    if spec.replicas == 0 and not owns_nothing(k, shards[pending[0]]):
+        return _plan_single_member(k, outdated_by_shard[pending[0]][0])
     replicas: list[Member] = []
     roles: dict[int, int] = {}
-    for index in due[: terms.parallel_shards]:
+    for index in pending[: terms.parallel_shards]:
         primary = owner_of(k, shards[index])
         if primary is None:
             if owns_nothing(k, shards[index]):
-                replicas.append(max(of_shard[index]))
+                replicas.append(max(outdated_by_shard[index]))
             continue
-        behind = [member for member in of_shard[index] if member != primary.member]
-        if behind:
-            # As a StatefulSet does it: from the highest ordinal down.
-            replicas.append(max(behind))
+        outdated_replicas = [member for member in outdated_by_shard[index] if member != primary.member]
+        if outdated_replicas:
+            # Highest ordinal first, like the StatefulSet controller.
+            replicas.append(max(outdated_replicas))
             continue
-        heir = _heir(k, shards, shards[index], primary, spec.primaries.get(index))
-        if heir is not None:
-            roles[index] = heir.member.ordinal
+        candidate = _switchover_candidate(k, shards, shards[index], primary, spec.primaries.get(index))
+        if candidate is not None:
+            roles[index] = candidate.member.ordinal
     if replicas:
         return Replace(tuple(replicas))
     return MoveRoles(roles) if roles else Await("no replica can take its primary's role over")
 
 
 def is_begun(spec: Spec, outdated: Sequence[Member]) -> bool:
-    """Whether some of a shard's Pods are new already: then it comes first."""
+    """Return whether a shard with these `outdated` members is partly updated. Such shards go first."""
     return len(outdated) < spec.replicas + 1
 
 
-def _heir(
+def _switchover_candidate(
     k: ClusterState, shards: Sequence[Shard], shard: Shard, primary: NodeView, wanted: int | None
 ) -> NodeView | None:
-    """Who takes over: whoever is declared to be primary in the end, else the best copy."""
+    """Return the eligible replica to promote: the desired primary if possible, otherwise the one with the least lag."""
 
     def rank(node: NodeView) -> tuple[bool, int, int]:
         return node.member.ordinal != wanted, lag_bytes(node, primary), node.member.ordinal
 
-    able = [node for node in shard.nodes if node is not primary and can_hand_over(k, shards, primary, node)]
-    return min(able, key=rank, default=None)
+    eligible = [node for node in shard.nodes if node is not primary and can_hand_over(k, shards, primary, node)]
+    return min(eligible, key=rank, default=None)
 
 
-def _alone(k: ClusterState, member: Member) -> Next:
-    """The only member of its shard: nothing serves its slots while it starts again."""
+def _plan_single_member(k: ClusterState, member: Member) -> Next:
+    """Plan the replacement of a shard's only member. Its slots are unavailable while it restarts."""
     if k.spec.persistent and k.view.nodes[member].writes_log:
         return Await(f"{member}'s append-only file is still being written")
     if k.spec.persistent:
@@ -348,44 +357,47 @@ def _alone(k: ClusterState, member: Member) -> Next:
 
 
 def at_risk(spec: Spec, view: View, pods: Mapping[Member, PodState]) -> str:
-    """Where a Pod of the newest template doesn't come up: which others would not either, should they restart now.
+    """Return a warning that lists the outdated Pods that would fail if they restarted now, or "" if there are none.
 
-    "" where there are none. Those that are the only copy of a shard that answers come first.
+    This applies when a Pod with the latest template cannot start. Members that are the only reachable copy of their
+    shard are listed first, then primaries.
     """
     new_ones_fail = any(pod.exists and not pod.outdated and not pod.runs for pod in pods.values())
-    former = [member for member, pod in pods.items() if pod.outdated and pod.runs and not pod.terminating]
-    if not new_ones_fail or not former:
+    outdated = [member for member, pod in pods.items() if pod.outdated and pod.runs and not pod.terminating]
+    if not new_ones_fail or not outdated:
         return ""
-    k = ClusterState(spec, view)
-    owners = {member for shard in decide_shards(k) if (owner := owner_of(k, shard)) for member in (owner.member,)}
-    alone = {m for m in former if not any(other in view.nodes for other in spec.shard_members(m.shard) if other != m)}
-    former.sort(key=lambda member: (member not in alone, member not in owners, member))
-    named = [
-        f"{member}{' (the only copy of its shard that answers)' if member in alone else ''}"
-        f"{' (primary)' if member in owners and member not in alone else ''}"
-        for member in former
+    state = ClusterState(spec, view)
+    owners = {
+        member for shard in decide_shards(state) if (owner := owner_of(state, shard)) for member in (owner.member,)
+    }
+    only_copies = {
+        m for m in outdated if not any(other in view.nodes for other in spec.shard_members(m.shard) if other != m)
+    }
+    outdated.sort(key=lambda member: (member not in only_copies, member not in owners, member))
+    descriptions = [
+        f"{member}{' (the only copy of its shard that answers)' if member in only_copies else ''}"
+        f"{' (primary)' if member in owners and member not in only_copies else ''}"
+        for member in outdated
     ]
     return (
         "These still run the former template, and won't come up again if they restart before this is mended: "
-        f"{', '.join(named)}"
+        f"{', '.join(descriptions)}"
     )
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What a roll will do, told before it is done: which Pods in which order, and which roles move. Pure.
+# Preview of a rollout.
 
 
 def forecast(spec: Spec, view: View, pods: Mapping[Member, PodState]) -> tuple[str, ...]:
-    """A line for each shard with Pods to replace, in the order in which a roll gets to them, and for each role that
-    moves to where it is declared in the end.
-    """
-    k = ClusterState(spec, view)
+    """Return preview lines: one per shard with outdated Pods, in rollout order, then one per remaining switchover."""
+    state = ClusterState(spec, view)
     lines: list[str] = []
     idle = [str(m) for m, pod in pods.items() if pod.outdated and not pod.runs]
     if idle:
         lines.append(f"replace at once the Pods that don't run: {', '.join(idle)}")
-    shards = decide_shards(k)
-    # Those that don't run have been replaced by then.
+    shards = decide_shards(state)
+    # Pods that run no server are replaced first, and are listed above.
     outdated_of = {
         shard.index: [m for m, pod in pods.items() if m.shard == shard.index and pod.outdated and pod.runs]
         for shard in shards
@@ -393,13 +405,15 @@ def forecast(spec: Spec, view: View, pods: Mapping[Member, PodState]) -> tuple[s
     for shard in sorted(shards, key=lambda shard: not is_begun(spec, outdated_of[shard.index])):
         outdated = outdated_of[shard.index]
         if outdated:
-            owner = owner_of(k, shard)
-            lines.append(f"replace Pods of shard {shard.index}: {_order(spec, outdated, owner)}")
-    return (*lines, *_moves(spec, k, shards, pods))
+            owner = owner_of(state, shard)
+            lines.append(f"replace Pods of shard {shard.index}: {_describe_order(spec, outdated, owner)}")
+    return (*lines, *_describe_switchovers(spec, state, shards, pods))
 
 
-def _moves(spec: Spec, k: ClusterState, shards: Sequence[Shard], pods: Mapping[Member, PodState]) -> Iterator[str]:
-    """The roles that are elsewhere than declared, and that no roll moves."""
+def _describe_switchovers(
+    spec: Spec, k: ClusterState, shards: Sequence[Shard], pods: Mapping[Member, PodState]
+) -> Iterator[str]:
+    """Yield a line for each primary that differs from the desired one and that the rollout does not replace."""
     for shard in shards:
         owner, ordinal = owner_of(k, shard), spec.primaries.get(shard.index)
         if owner is None or ordinal is None or owner.member.ordinal == ordinal:
@@ -409,19 +423,19 @@ def _moves(spec: Spec, k: ClusterState, shards: Sequence[Shard], pods: Mapping[M
             yield Switchover(Member(shard.index, ordinal), owner.member).describe()
 
 
-def _order(spec: Spec, outdated: Sequence[Member], owner: NodeView | None) -> str:
+def _describe_order(spec: Spec, outdated: Sequence[Member], owner: NodeView | None) -> str:
     replicas = sorted((member for member in outdated if owner is None or member != owner.member), reverse=True)
-    last = _last(spec, owner) if owner is not None and owner.member in outdated else []
+    last = _describe_primary_steps(spec, owner) if owner is not None and owner.member in outdated else []
     return ", then ".join([*map(str, replicas), *last])
 
 
-def _last(spec: Spec, owner: NodeView) -> list[str]:
-    """The primary hands its role over, to whom it is declared for, and goes last; its own role it gets back."""
+def _describe_primary_steps(spec: Spec, owner: NodeView) -> list[str]:
+    """Describe the switchover and replacement of a primary, and the switch back if it is the desired primary."""
     primary = owner.member
     if len(spec.shard_members(primary.shard)) == 1:
         return [f"{primary}{'' if spec.persistent else f', and the {owner.keys:,} keys that it alone has are lost'}"]
-    wanted = spec.primaries.get(primary.shard)
-    if wanted == primary.ordinal:
+    desired = spec.primaries.get(primary.shard)
+    if desired == primary.ordinal:
         return [f"the role moves from {primary}", f"{primary}, which takes the role back"]
-    to = f" to {Member(primary.shard, wanted)}" if wanted is not None else ""
+    to = f" to {Member(primary.shard, desired)}" if desired is not None else ""
     return [f"the role moves from {primary}{to}", str(primary)]

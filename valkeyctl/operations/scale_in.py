@@ -30,16 +30,16 @@ from valkeyctl.operations.rollout import ONE_MORE_S
 from valkeyctl.operations.session import api_of, hold_for_up
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Before a shard gets fewer members: its primary's role moves to one that stays, while all of them still run.
+# Removing replicas: switch each departing primary over to a remaining member while all Pods still run.
 
 WITHIN_S = 60.0
-"""How long a member that stays may take to be in sync and take a role over. Then nothing is taken out."""
+"""Seconds allowed for a remaining member to synchronize and become primary. On timeout, no replica is removed."""
 REPLICA_SCALE_IN_PATIENCE_S = 20.0
 
 
 @dataclass(frozen=True)
 class ReplicaScaleIn:
-    """What is declared: so many replicas, and how to speak to the servers."""
+    """The desired number of replicas per shard, and the settings to connect to the servers."""
 
     replicas: int
     port: int = 6379
@@ -47,10 +47,10 @@ class ReplicaScaleIn:
 
 
 def members_that_go(place: Place, replicas: int, *, patience_s: float = 0.0) -> Sequence[Member]:
-    """The members beyond those declared that the StatefulSets of a formed instance still ask for.
+    """Return the members that a formed instance's StatefulSets still request beyond `replicas` replicas per shard.
 
-    It is asked for on each run, so that an `up` that was killed between two StatefulSets is gone on with. Errors: those
-    of the API.
+    This reads the live StatefulSets, so an update that was killed between two of them resumes correctly. Raises
+    KubeError.
     """
     api = api_of(place, patience_s=patience_s)
     status = read_status(api, place.namespace, place.instance)
@@ -61,23 +61,24 @@ def members_that_go(place: Place, replicas: int, *, patience_s: float = 0.0) -> 
 
 
 def roles_that_move(place: Place, declared: ReplicaScaleIn) -> list[str]:
-    """A line for each primary that is to go, for a preview; nothing where that can't be told now."""
+    """Return a preview line for each primary on a departing member, or none if the cluster cannot be observed."""
     with suppress(ValkeyctlError):
-        found = present(place, port=declared.port, credentials=declared.credentials)
-        if found is not None:
-            owners = leaving_primaries(found.spec, found.look(), keep=1 + declared.replicas)
+        cluster = present(place, port=declared.port, credentials=declared.credentials)
+        if cluster is not None:
+            owners = leaving_primaries(cluster.spec, cluster.look(), keep=1 + declared.replicas)
             return [f"move the role of {owner.member}, a primary, to a member that stays" for owner in owners]
     return []
 
 
 def retreat(place: Place, declared: ReplicaScaleIn, engine: Engine, tell: Callable[[str], None]) -> None:
-    """Returns when no primary is among the members that are to go. Idempotent.
+    """Switch over all primaries on departing members, under the instance's Lease. Idempotent.
 
-    Under the instance's Lease. Errors: LeaseHeld; Blocked, where no member that stays can take a role over;
-    Interrupted; those of the API.
+    Raises Blocked if no remaining member can take over in time, and LeaseHeld, Interrupted or KubeError.
     """
-    found = present(place, port=declared.port, credentials=declared.credentials, patience_s=REPLICA_SCALE_IN_PATIENCE_S)
-    if found is None:
+    cluster = present(
+        place, port=declared.port, credentials=declared.credentials, patience_s=REPLICA_SCALE_IN_PATIENCE_S
+    )
+    if cluster is None:
         return
     keep = 1 + declared.replicas
 
@@ -86,9 +87,9 @@ def retreat(place: Place, declared: ReplicaScaleIn, engine: Engine, tell: Callab
             engine.info(step.message)
         tell(now.text)
 
-    with hold_for_up(found.api, place, engine, tell) as lease:
-        # They move one after the other, and after a roll each shard may have its primary among those that go.
-        moving = leaving_primaries(found.spec, found.look(), keep=keep)
+    with hold_for_up(cluster.api, place, engine, tell) as lease:
+        # Switchovers run sequentially, and after a rollout every shard may need one.
+        moving = leaving_primaries(cluster.spec, cluster.look(), keep=keep)
         within_s = WITHIN_S + max(0, len(moving) - 1) * ONE_MORE_S
 
         def may_go_on() -> None:
@@ -97,9 +98,9 @@ def retreat(place: Place, declared: ReplicaScaleIn, engine: Engine, tell: Callab
 
         try:
             converge(
-                found.spec,
-                found.directory,
-                found.dialer,
+                cluster.spec,
+                cluster.directory,
+                cluster.dialer,
                 deadline_s=within_s,
                 progress=progress,
                 may_go_on=may_go_on,
@@ -115,16 +116,15 @@ def retreat(place: Place, declared: ReplicaScaleIn, engine: Engine, tell: Callab
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Before a cluster gets fewer shards: do those that stay have the memory for all slots?
+# Removing shards: check that the remaining shards have enough memory for all slots.
 #
-# `SlotAssignment` asks that too, before slots move; but Pulumi writes other things before it, such as what the agents
-# may
-# touch. They could heal a shard no more that goes on having its slots.
+# `SlotAssignment` repeats this check before it migrates slots, but Pulumi updates other objects first, such as the
+# agents' RBAC rules. After a refusal at that point, the agents could no longer repair a shard that keeps its slots.
 
 
 @dataclass(frozen=True)
 class ShardScaleIn:
-    """What is declared. `slots`: an explicit layout. `settings`: what running servers are told."""
+    """The desired state after a scale-in. `slots` is any explicit layout; `settings` are the live directives."""
 
     shards: int
     replicas: int
@@ -135,10 +135,10 @@ class ShardScaleIn:
 
 
 def refuse_too_few(place: Place, declared: ShardScaleIn, engine: Engine, *, patience_s: float) -> None:
-    """Refuses to take out shards whose slots don't fit into the others. Only reads. Errors: Blocked; those of the API;
-    SecretMissing.
+    """Raise Blocked if the slots of the shards being removed do not fit into the remaining shards. Read-only.
 
-    Back to as many as there were when all was well, slots may always go: an `up` that didn't get there is taken back.
+    A return to the shard count of the last successful update is always allowed, so that an unfinished update can be
+    reverted. Also raises SecretMissing or another KubeError.
     """
     api = api_of(place, patience_s=patience_s)
     leaving = Directory(api, place.namespace, place.instance, declared.port).beyond(declared.shards)
@@ -146,8 +146,8 @@ def refuse_too_few(place: Place, declared: ShardScaleIn, engine: Engine, *, pati
     # The count is 0 if no `up` has finished since the status was created; `SlotAssignment` then checks the capacity.
     if status is None or not status.formed or status.shards in (0, declared.shards):
         return
-    found = present(place, port=declared.port, credentials=declared.credentials, patience_s=patience_s)
-    if found is None:
+    cluster = present(place, port=declared.port, credentials=declared.credentials, patience_s=patience_s)
+    if cluster is None:
         return
     spec = Spec(
         place.instance,
@@ -159,33 +159,39 @@ def refuse_too_few(place: Place, declared: ShardScaleIn, engine: Engine, *, pati
         leaving=leaving,
     )
     try:
-        CapacityCheck(found.dialer, declared.settings, engine.warn).survey(
-            spec, observe(spec, found.directory(), found.dialer)
+        CapacityCheck(cluster.dialer, declared.settings, engine.warn).survey(
+            spec, observe(spec, cluster.directory(), cluster.dialer)
         )
     except Blocked as error:
         raise Blocked(f"no shard was taken out: {error.what}", where=place.instance, remedy=error.remedy) from error
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Whether a shard's StatefulSet may go. The decision is pure; what it rests on is gathered around it.
+# The deletion guard of a shard's StatefulSet. `objection` is the pure decision, and `require_release` applies it.
 
 RELEASE_TIMEOUT_S = 30.0
-"""How long a shard is looked at again while nothing but silence keeps it: a server may be busy, or being replaced."""
-_AGAIN_AFTER_S = 0.5
+"""Seconds to retry while only unreachable members block a deletion. A server may be busy or restarting."""
+_RETRY_INTERVAL_S = 0.5
 
 
-class ShardStillNeeded(ValkeyctlError):  # noqa: N818 - reads as what happened
-    """A shard that has data or is being given some, or of which that cannot be told, must not go."""
+class ShardStillNeeded(ValkeyctlError):  # noqa: N818 - named after the event
+    """A shard cannot be deleted, because it holds data, is receiving data, or cannot be shown to be empty."""
 
 
 @dataclass(frozen=True)
 class ShardFacts:
-    """What is known of a shard: its members that answered, and those that exist and did not.
+    """The observed state of a shard that is about to be deleted.
 
-    `replaced`: members of other shards own every slot, as they say themselves, know of none that is this shard's, and
-    are moving none to or from anybody else. `moving`: what is on its way to those that answered, or from them, as
-    either end says. `paused`: none is to run. `said_to_own`: others know one of the silent ones as an owner of slots.
-    `awaited`: the owners in other shards that didn't answer.
+    Attributes:
+        answered: The shard's reachable nodes.
+        silent: The shard's unreachable members.
+        exists: Whether the shard's StatefulSet exists.
+        replaced: Whether the nodes of other shards report that they own every slot, attribute no slot to this shard,
+            and migrate slots only among themselves.
+        moving: The slots migrating to or from the reachable nodes, as reported by either end.
+        paused: Whether the instance is paused.
+        awaited: The unreachable slot owners in other shards.
+        said_to_own: Whether another node lists one of the unreachable members as a slot owner.
     """
 
     answered: Mapping[Member, NodeView]
@@ -199,54 +205,57 @@ class ShardFacts:
 
     @property
     def in_doubt(self) -> bool:
-        """Whether nothing is known to be there, and an answer that is missing now may yet tell that nothing is."""
+        """Return whether a retry may help: no data is known to be there, but a missing reply prevents proof."""
         return (
-            self.exists and bool(self.silent) and not (self.replaced or self.paused or self.said_to_own or _held(self))
+            self.exists
+            and bool(self.silent)
+            and not (self.replaced or self.paused or self.said_to_own or _describe_data(self))
         )
 
     @property
     def has_left(self) -> bool:
-        """Whether all members are as `up` leaves them when their shard has given all it had: empty, knowing nobody."""
+        """Return whether the shard is fully drained: every member is reachable, empty and has no peers."""
         return not self.silent and all(node.is_empty and not node.peers for node in self.answered.values())
 
 
 def decides_status(status: InstanceStatus | None) -> bool:
-    """Whether the status alone lets the shard go: the instance is being destroyed, or no `up` of it ever ended. Pure.
+    """Return whether the status alone permits the deletion. Pure.
 
-    Then Pulumi doesn't know the topology, whose deletion would say that the instance goes.
+    It does if the status is missing, the instance is being destroyed, or no update has ever finished. In the last case
+    Pulumi's state has no `SlotAssignment`, whose deletion would mark the instance as being destroyed.
     """
     return status is None or status.destroying or not status.finished
 
 
 def objection(shard: int, facts: ShardFacts) -> str:
-    """Why the shard must stay; "" where it may go. Pure.
+    """Return the reason why the shard must not be deleted, or "" if it may be. Pure.
 
-    A shard holds data as long as it owns slots, and before that while it is given some: where keys are sent one by one,
-    the giver deletes them and still owns their slot. Its replicas hold copies of nothing else. Whoever is silent may
-    have some, unless others own all slots and move none: then a Pod that never started, or doesn't any more, keeps
-    nobody from going.
+    A shard holds data while it owns slots, and also while it imports them: in a key-by-key migration, the source
+    deletes each key while it still owns the slot. Replicas hold only copies. An unreachable member may hold data,
+    unless other shards own all slots and migrate none to it. That exception keeps a Pod that cannot start from blocking
+    the deletion.
     """
     if not facts.exists:
         return ""
-    if held := _held(facts):
-        return f"shard s{shard} still holds data: {held}"
+    if data := _describe_data(facts):
+        return f"shard s{shard} still holds data: {data}"
     if facts.silent and not facts.replaced:
         if facts.paused:
             return (
                 f"shard s{shard} may still hold data: the instance is paused, and what is on its volumes can't be asked"
             )
         awaited = facts.awaited if facts.in_doubt else ()
-        nor = f", nor did {_named(awaited)}, to say whose the slots are" if awaited else ""
-        return f"shard s{shard} may still hold data: {_named(facts.silent)} did not answer{nor}"
+        detail = f", nor did {_join_members(awaited)}, to say whose the slots are" if awaited else ""
+        return f"shard s{shard} may still hold data: {_join_members(facts.silent)} did not answer{detail}"
     return ""
 
 
-def _named(members: Collection[Member]) -> str:
+def _join_members(members: Collection[Member]) -> str:
     return one_line(", ".join(map(str, members)), 80)
 
 
-def _held(facts: ShardFacts) -> str:
-    """What would go with those that answered, for a person; "" for nothing."""
+def _describe_data(facts: ShardFacts) -> str:
+    """Describe the slots or keys that the reachable nodes hold or are importing, or return "" if there are none."""
     nodes = facts.answered.items()
     if owned := ", ".join(f"{member} owns {len(node.slots)} slots" for member, node in nodes if node.slots):
         return owned
@@ -256,11 +265,11 @@ def _held(facts: ShardFacts) -> str:
     return ", ".join(f"{member} holds {node.keys} keys" for member, node in primaries if node.keys)
 
 
-def _moving(node: NodeView) -> Mapping[str, SlotSet]:
-    """The slots that are on their way between a node and others, by the others' ids."""
-    ways = [(job.other_id, job.slots) for job in node.jobs if job.state is JobState.RUNNING]
-    ways += [(other, SlotSet.of([slot])) for slot, other in (*node.migrating.items(), *node.importing.items())]
-    return {end: union(slots for other, slots in ways if other == end) for end, _ in ways}
+def _migrating_slots(node: NodeView) -> Mapping[str, SlotSet]:
+    """Return the slots that a node is exporting or importing, keyed by the other node's ID."""
+    transfers = [(job.other_id, job.slots) for job in node.jobs if job.state is JobState.RUNNING]
+    transfers += [(other, SlotSet.of([slot])) for slot, other in (*node.migrating.items(), *node.importing.items())]
+    return {peer_id: union(slots for other, slots in transfers if other == peer_id) for peer_id, _ in transfers}
 
 
 def require_release(
@@ -271,43 +280,48 @@ def require_release(
     waiting: Callable[[str], None],
     patience_s: float = RELEASE_TIMEOUT_S,
 ) -> None:
-    """Returns where the shard may go. Only reads. What is in doubt is looked at again for `patience_s`, and `waiting`
-    is told why each time. A silent API server is put up with as before any write. Errors: ShardStillNeeded; those of
-    the API, and of `waiting`.
+    """Return only if the shard can be deleted safely. Read-only.
+
+    An inconclusive result is retried for `patience_s` seconds, and `waiting` receives the reason each time. Kubernetes
+    requests are retried for at most `WRITE_PATIENCE_S` seconds. Raises ShardStillNeeded, KubeError, or the errors of
+    `waiting`.
     """
     api, until = api_of(place, patience_s=min(patience_s, WRITE_PATIENCE_S)), time.monotonic() + patience_s
     while not decides_status(status := read_status(api, place.namespace, place.instance)):
-        facts = _gather(api, place, shard, credentials, status)
-        told = objection(shard, facts)
-        if not told:
+        facts = _gather_facts(api, place, shard, credentials, status)
+        reason = objection(shard, facts)
+        if not reason:
             return
         if not facts.in_doubt or time.monotonic() >= until:
-            raise _refusal(place, shard, told)
-        waiting(f"{told}; asking again for up to {patience_s:g} s")
-        time.sleep(_AGAIN_AFTER_S)
+            raise _refusal(place, shard, reason)
+        waiting(f"{reason}; asking again for up to {patience_s:g} s")
+        time.sleep(_RETRY_INTERVAL_S)
 
 
-def _gather(
+def _gather_facts(
     api: Api, place: Place, shard: int, credentials: Mapping[str, str | None] | None, status: InstanceStatus | None
 ) -> ShardFacts:
     directory = Directory(api, place.namespace, place.instance, _port(status))
-    asked_for = {str(one["metadata"]["name"]): int(one["spec"].get("replicas") or 0) for one in directory.workloads()}
+    replica_counts = {
+        str(workload["metadata"]["name"]): int(workload["spec"].get("replicas") or 0)
+        for workload in directory.workloads()
+    }
     name = workload_name(place.instance, shard)
-    if name not in asked_for:
+    if name not in replica_counts:
         return ShardFacts({}, exists=False)
     pods = [member for member in map(directory.member_of, directory.pods()) if member is not None]
-    mine = {member for member in pods if member.shard == shard}
-    # Also where nobody's Pod is there: what its volumes hold isn't known then.
-    mine |= {Member(shard, ordinal) for ordinal in range(max(asked_for[name], 0 if mine else 1))}
-    known = read_credentials(api, place.namespace, credentials, instance=place.instance)
-    dialer = dialer_for(place.transport, api, place.namespace, known)
+    shard_members = {member for member in pods if member.shard == shard}
+    # Count at least one member even if no Pod exists, because the content of the volumes is then unknown.
+    shard_members |= {Member(shard, ordinal) for ordinal in range(max(replica_counts[name], 0 if shard_members else 1))}
+    resolved = read_credentials(api, place.namespace, credentials, instance=place.instance)
+    dialer = dialer_for(place.transport, api, place.namespace, resolved)
     endpoints = directory()
-    spec = _spec(place.instance, [*pods, *mine])
-    found = {member: endpoint for member, endpoint in endpoints.items() if member.shard == shard}
-    facts = facts_of(shard, mine, observe(spec, found, dialer))
+    spec = _spec(place.instance, [*pods, *shard_members])
+    shard_endpoints = {member: endpoint for member, endpoint in endpoints.items() if member.shard == shard}
+    facts = facts_of(shard, shard_members, observe(spec, shard_endpoints, dialer))
     if not facts.has_left:
-        # Then the others are asked, too: what they own, and what they are moving.
-        facts = facts_of(shard, mine, observe(spec, endpoints, dialer))
+        # Also query the other shards for the slots that they own and migrate.
+        facts = facts_of(shard, shard_members, observe(spec, endpoints, dialer))
     return replace(facts, paused=bool(status and status.declared and status.declared.paused))
 
 
@@ -322,52 +336,53 @@ def _refusal(place: Place, shard: int, told: str) -> ShardStillNeeded:
 
 
 def facts_of(shard: int, mine: Collection[Member], view: View) -> ShardFacts:
-    """What an observation tells of a shard with these members. Pure."""
+    """Derive a shard's facts from an observation. `mine` are the shard's members. Pure."""
     answered = {member: node for member, node in view.nodes.items() if member.shard == shard}
     silent = tuple(member for member in sorted(mine) if member not in answered)
     ids = {node.node_id for node in answered.values()}
     moving = union(
         slots
         for member, node in view.nodes.items()
-        for other, slots in _moving(node).items()
+        for other, slots in _migrating_slots(node).items()
         if member.shard == shard or other in ids
     )
-    owners = _silent_owners(view)
+    owners = _unreachable_owners(view)
     return ShardFacts(
         answered,
         silent,
-        replaced=_own_all(shard, view),
+        replaced=_others_own_all_slots(shard, view),
         moving=moving,
         said_to_own=any(member.shard == shard for member in owners),
         awaited=tuple(sorted(member for member in owners if member.shard != shard)),
     )
 
 
-def _silent_owners(view: View) -> set[Member]:
-    """The members that didn't answer, and own slots as those say who did."""
-    named = (
+def _unreachable_owners(view: View) -> set[Member]:
+    """Return the unreachable members that own slots according to the reachable nodes."""
+    owners = (
         member_of_host(node.endpoint.instance, peer.host)
         for node in view.nodes.values()
         for peer in node.peers.values()
         if peer.slots
     )
-    return {member for member in named if member is not None and member not in view.nodes}
+    return {member for member in owners if member is not None and member not in view.nodes}
 
 
-def _own_all(shard: int, view: View) -> bool:
-    """Whether the other shards' members own every slot, and none believes one to be a member's of this shard, nor of
-    somebody whose name it hasn't heard, nor moves one to or from such a node.
+def _others_own_all_slots(shard: int, view: View) -> bool:
+    """Return whether the reachable nodes of other shards own every slot.
+
+    Returns False if one of them attributes a slot to, or migrates a slot with, any node outside that set.
     """
     others = [node for member, node in view.nodes.items() if member.shard != shard]
     ids = {node.node_id for node in others}
     owned = union(node.slots for node in others if node.role is Role.PRIMARY)
-    elsewhere = {peer.node_id for node in others for peer in node.peers.values() if peer.slots}
-    elsewhere |= {other for node in others for other in _moving(node)}
-    return owned == SlotSet.all() and elsewhere <= ids
+    referenced_ids = {peer.node_id for node in others for peer in node.peers.values() if peer.slots}
+    referenced_ids |= {other for node in others for other in _migrating_slots(node)}
+    return owned == SlotSet.all() and referenced_ids <= ids
 
 
 def _spec(instance: str, members: Collection[Member]) -> Spec:
-    """Just these members, whoever they are: nothing is planned with it."""
+    """Return a placeholder Spec that makes `observe` query these members. It is never used for planning."""
     return Spec(instance, 1, 0, planned_layout(1), leaving=tuple(sorted({*members} - {Member(0, 0)})))
 
 

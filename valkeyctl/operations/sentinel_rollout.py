@@ -40,15 +40,18 @@ from valkeyctl.operations.rollout_plan import Await, Finished, PodState, Replace
 from valkeyctl.operations.session import api_of
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What a set of Sentinels monitors altogether, whoever's names these are: for those who are about to stop one of it.
+# The primaries that a Sentinel set monitors, across all instances. Checked before a Sentinel is stopped.
 
 DOWN = "its primary is down"
 
 
 @dataclass(frozen=True)
 class Names:
-    """The names that one Sentinel monitors: what is wrong with each, "" where it could be failed over; and how many
-    Sentinels have a vote about it, as far as this one knows.
+    """The primary names that one Sentinel monitors.
+
+    Attributes:
+        troubles: For each name, `DOWN`, the error of `SENTINEL CKQUORUM`, or "" if a failover is possible.
+        voters: For each name, the number of voting Sentinels that this Sentinel knows.
     """
 
     troubles: Mapping[str, str] = field(default_factory=dict[str, str])
@@ -58,115 +61,128 @@ class Names:
 def names_of(
     links: ConnectionPool, endpoints: Mapping[Member, Endpoint]
 ) -> Mapping[Member, Names | errors.ValkeyctlError]:
-    """What each of these Sentinels monitors; who doesn't answer, with the reason. Only reads."""
+    """Return the names that each Sentinel monitors, or the error of its query. Read-only."""
     return links.each(endpoints, _ask)
 
 
 def _ask(session: Session) -> Names:
-    told = session.ask([observe.NAMES])[0]
-    if isinstance(told, errors.ValkeyctlError):
-        raise told
+    names_reply = session.ask([observe.NAMES])[0]
+    if isinstance(names_reply, errors.ValkeyctlError):
+        raise names_reply
     try:
-        known = observe.names(told)
+        monitored = observe.names(names_reply)
     except (ValueError, LookupError) as e:
         raise errors.NotUnderstood("what answers there isn't a Sentinel", where=where(session.endpoint)) from e
-    replies = session.ask([observe.quorum_question(name) for name in known]) if known else []
+    replies = session.ask([observe.quorum_question(name) for name in monitored]) if monitored else []
     return Names(
         {
             name: DOWN if not is_up else reply.what if isinstance(reply, errors.ErrorReply) else ""
-            for (name, (is_up, _)), reply in zip(known.items(), replies, strict=True)
+            for (name, (is_up, _)), reply in zip(monitored.items(), replies, strict=True)
         },
-        {name: voters for name, (_, voters) in known.items()},
+        {name: voters for name, (_, voters) in monitored.items()},
     )
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Who lets whom in with the passwords that a set of Sentinels has in its Secret: the Sentinels, and the servers too.
+# Checks of the passwords in a Sentinel set's Secret, against both the Sentinels and the servers.
 #
-# A Sentinel reads them when it starts. So one that is started anew after they have changed must find servers that take
-# the new one already: it would call those down that don't, and fail over past a primary that serves.
+# A Sentinel reads its passwords only at startup. After a change, it must not restart until the servers accept the new
+# password. Otherwise it would consider them down and fail over a healthy primary.
 
 PING = ("PING",)
 Reference = Mapping[str, str | None]
 
 
 class SentinelAuthCheck:
-    """Connections to a set of Sentinels, as this program and as clients sign in there. A context manager."""
+    """A context manager with connections to a Sentinel set, authenticated both as the operator and as a client."""
 
     def __init__(self, directory: SentinelDirectory, transport: str, reference: Reference | None) -> None:
-        """`reference`: how this program signs in, `{"user", "secretName", "key"}`. Errors: those of the API;
-        SecretMissing.
+        """Read the credentials. Raises SecretMissing or another KubeError.
+
+        `reference` locates the operator's credentials, as `{"user": ..., "secretName": ..., "key": ...}`.
         """
         self._directory, self._transport, self._reference = directory, transport, reference
-        self._open = ExitStack()
-        self._ours, self._clients = self._links(reference), self._links(self._as("default", CLIENTS_KEY))
+        self._exit_stack = ExitStack()
+        self._operator_pool, self._client_pool = (
+            self._new_pool(reference),
+            self._new_pool(self._reference_for("default", CLIENTS_KEY)),
+        )
 
     def ask(self) -> tuple[Mapping[Member, Names], frozenset[Member]]:
-        """What those monitor that answer, and who refuses one of the passwords. Errors: those of the API."""
-        at = self._directory()
-        told = names_of(self._ours, at)
-        let_in = self._clients.each(at, lambda session: session.ask([PING])[0])
+        """Return the names that each reachable Sentinel monitors, and the Sentinels that reject a current password.
+
+        Raises KubeError.
+        """
+        endpoints = self._directory()
+        replies = names_of(self._operator_pool, endpoints)
+        pings = self._client_pool.each(endpoints, lambda session: session.ask([PING])[0])
         refusing = frozenset(
-            one for found in (told, let_in) for one, how in found.items() if isinstance(how, AuthFailed)
+            pod_member
+            for results in (replies, pings)
+            for pod_member, result in results.items()
+            if isinstance(result, AuthFailed)
         )
-        return {member: names for member, names in told.items() if isinstance(names, Names)}, refusing
+        return {member: names for member, names in replies.items() if isinstance(names, Names)}, refusing
 
     def shut_servers(self) -> list[str]:
-        """The Pods whose servers don't let Sentinels in yet that start now. Errors: those of the API; SecretMissing.
+        """Return the Pods whose servers reject the password that a newly started Sentinel would use.
 
-        A set is for instances of its own namespace: their Pods are those that mount its Secret.
+        A set serves instances in its own namespace, whose Pods mount its Secret. Raises SecretMissing or another
+        KubeError.
         """
         api, namespace = self._directory.api, self._directory.namespace
         pods = api.items(path_of("v1", "pods", namespace), {"labelSelector": f"{NAME_LABEL}=valkey"})
-        at = watched_by(self._directory.set_name, pods)
-        with self._links(self._as(SENTINEL, OPERATOR_KEY), keep=False) as links:
-            let_in = links.each(at, lambda session: session.ask([PING])[0])
-        return sorted(at[member].pod for member, how in let_in.items() if isinstance(how, AuthFailed))
+        endpoints = watched_by(self._directory.set_name, pods)
+        with self._new_pool(self._reference_for(SENTINEL, OPERATOR_KEY), keep=False) as pool:
+            pings = pool.each(endpoints, lambda session: session.ask([PING])[0])
+        return sorted(endpoints[member].pod for member, result in pings.items() if isinstance(result, AuthFailed))
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._open.close()
+        self._exit_stack.close()
 
-    def _as(self, user: str, key: str) -> Reference | None:
+    def _reference_for(self, user: str, key: str) -> Reference | None:
         return None if self._reference is None else {**self._reference, "user": user, "key": key}
 
-    def _links(self, reference: Reference | None, *, keep: bool = True) -> ConnectionPool:
+    def _new_pool(self, reference: Reference | None, *, keep: bool = True) -> ConnectionPool:
         api, namespace = self._directory.api, self._directory.namespace
-        known: Credentials = read_credentials(api, namespace, reference, "sentinel")
-        dialer: Dialer = dialer_for(self._transport, api, namespace, known)
-        links = ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL)
-        return self._open.enter_context(links) if keep else links
+        credentials: Credentials = read_credentials(api, namespace, reference, "sentinel")
+        dialer: Dialer = dialer_for(self._transport, api, namespace, credentials)
+        pool = ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL)
+        return self._exit_stack.enter_context(pool) if keep else pool
 
 
 def watched_by(set_name: str, pods: Iterable[Object]) -> Mapping[Member, Endpoint]:
-    """Where the servers are, of these Pods, that run and mount the Secret of a set of Sentinels. Pure.
+    """Return the endpoints of the running servers among `pods` that mount the Sentinel set's Secret. Pure.
 
-    They may be of several instances. Links know members, and here these are but numbers.
+    The servers may belong to several instances, so the keys are placeholder members, which the connection pool needs.
     """
-    running = [pod for pod in pods if _mounts(pod, set_name) and server_runs(pod["status"]) and not terminating(pod)]
-    found = [one for pod in running if (one := _endpoint(pod)) is not None]
-    return {Member(0, number): replace(one, member=Member(0, number)) for number, one in enumerate(found)}
+    running = [
+        pod for pod in pods if _mounts_secret(pod, set_name) and server_runs(pod["status"]) and not terminating(pod)
+    ]
+    endpoints = [endpoint for pod in running if (endpoint := _endpoint(pod)) is not None]
+    return {Member(0, number): replace(endpoint, member=Member(0, number)) for number, endpoint in enumerate(endpoints)}
 
 
-def _mounts(pod: Object, secret: str) -> bool:
+def _mounts_secret(pod: Object, secret: str) -> bool:
     volumes: list[Any] = (pod.get("spec") or {}).get("volumes") or []
-    return any((one.get("secret") or {}).get("secretName") == secret for one in volumes)
+    return any((volume.get("secret") or {}).get("secretName") == secret for volume in volumes)
 
 
 def _endpoint(pod: Object) -> Endpoint | None:
-    ports = [port for one in pod["spec"].get("containers") or [] for port in one.get("ports") or []]
-    port = next((int(one["containerPort"]) for one in ports if one.get("name") == "valkey"), CLIENT_PORT)
+    ports = [port for item in pod["spec"].get("containers") or [] for port in item.get("ports") or []]
+    port = next((int(item["containerPort"]) for item in ports if item.get("name") == "valkey"), CLIENT_PORT)
     metadata = pod["metadata"]
     return endpoint_of(pod, str(metadata["namespace"]), str(metadata["labels"][INSTANCE_LABEL]), port)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What the roll of a set of Sentinels does next. Pure.
+# The Sentinel rollout planner.
 #
-# One Sentinel is replaced at a time, and only while all the others answer, and those that monitor a name see its
-# primary up and could fail over without it. So the next has its turn when that one monitors again what it did.
+# It replaces one Sentinel at a time, and only while all others are reachable, see every monitored primary as up, and
+# could fail it over without that Sentinel. The next replacement therefore waits until a restarted Sentinel is back.
 
 Next = Finished | Replace | Await
 
@@ -178,84 +194,87 @@ def plan_roll(
     refusing: Collection[Member] = (),
     given_up: Collection[str] = (),
 ) -> Next:
-    """`pods` are those that there are, of the declared Sentinels; `told` has the Sentinels that answer. Finished when
-    all of them run, answer, and are of the newest template.
+    """Return the next rollout step, or Finished if all Sentinels are reachable and up to date. Pure.
 
-    `refusing` take another password than the Secret has by now. They only read it when they start. Names that are
-    `given_up` are waited for no longer.
+    Args:
+        declared: The desired Sentinels.
+        pods: The existing Pods of the desired Sentinels.
+        told: The names that each reachable Sentinel monitors.
+        refusing: The Sentinels that reject the Secret's current password, and need a restart to read it.
+        given_up: The names whose problems no longer delay the rollout.
     """
     if idle := idle_ones(pods):
         return Replace(idle, idle=True)
     if changed := [member for member in refusing if member in pods and not pods[member].terminating]:
-        # Nobody can ask them whether the others can do without; one after the other, as their disruption budget has it.
+        # These cannot be queried for the quorum. Replace them one by one, as their PodDisruptionBudget allows.
         return Replace((max(changed),))
-    silent = [member for member in declared if member not in told]
+    unreachable = [member for member in declared if member not in told]
     outdated = sorted((member for member, pod in pods.items() if pod.outdated and not pod.terminating), reverse=True)
     if not outdated:
-        return Await(f"{', '.join(map(str, silent))} must answer") if silent else Finished()
-    # One that runs and doesn't answer is mended by nothing but another Pod.
-    first = next((member for member in outdated if member in silent), outdated[0])
-    hindrance = _hindrance(declared, first, told, given_up)
-    return Await(hindrance) if hindrance else Replace((first,))
+        return Await(f"{', '.join(map(str, unreachable))} must answer") if unreachable else Finished()
+    # Replace an unreachable Sentinel first: only a new Pod fixes it.
+    candidate = next((member for member in outdated if member in unreachable), outdated[0])
+    blocker = _stop_blocker(declared, candidate, told, given_up)
+    return Await(blocker) if blocker else Replace((candidate,))
 
 
 def names_amiss(told: Mapping[Member, Names]) -> Mapping[str, str]:
-    """The names that only time may mend, and what is wrong with them: the primary is down for most Sentinels that know
-    it (one that has just started thinks it up), or Sentinels that had a vote don't monitor it any more.
+    """Return the problem of each name that the rollout cannot fix and can only wait for.
+
+    Either a majority of the Sentinels that monitor the name see its primary as down, or some of its voters no longer
+    monitor it. A majority is enough because a Sentinel that has just started considers the primary up.
     """
-    found: dict[str, str] = {}
+    problems: dict[str, str] = {}
     for name in {name for names in told.values() for name in names.troubles}:
-        said = [names.troubles[name] for names in told.values() if name in names.troubles]
-        if said.count(DOWN) * 2 > len(said):
-            found[name] = DOWN
-        elif len(said) < min(len(told), _voters(told, name)):
-            found[name] = "not all Sentinels monitor it"
-    return found
+        reports = [names.troubles[name] for names in told.values() if name in names.troubles]
+        if reports.count(DOWN) * 2 > len(reports):
+            problems[name] = DOWN
+        elif len(reports) < min(len(told), _voters(told, name)):
+            problems[name] = "not all Sentinels monitor it"
+    return problems
 
 
 def _voters(told: Mapping[Member, Names], name: str) -> int:
-    """How many Sentinels have a vote about a name: those that are gone, or have forgotten it, count until others forget
-    them.
-    """
+    """Return the number of voters for a name. Removed or reset Sentinels count until the others forget them."""
     return max((names.voters.get(name, 0) for names in told.values()), default=0)
 
 
-def _hindrance(
+def _stop_blocker(
     declared: tuple[Sentinel, ...], leaves: Member, told: Mapping[Member, Names], given_up: Collection[str]
 ) -> str:
-    """Why a Sentinel may not be stopped now; "" where it may."""
+    """Return the reason why the Sentinel `leaves` must not be stopped now, or "" if it may be."""
     others = [member for member in declared if member != leaves]
-    if silent := [member for member in others if member not in told]:
-        return f"{', '.join(map(str, silent))} must answer before"
-    every = sorted({name for member in others for name in told[member].troubles} - set(given_up))
-    if every and len(others) < majority(len(declared)):
-        return ""  # A single one, or two: nothing is failed over while one is replaced, whenever that is.
-    for name in every:
+    if unreachable := [member for member in others if member not in told]:
+        return f"{', '.join(map(str, unreachable))} must answer before"
+    monitored_names = sorted({name for member in others for name in told[member].troubles} - set(given_up))
+    if monitored_names and len(others) < majority(len(declared)):
+        return ""  # With one or two Sentinels, no failover is possible during a replacement, so waiting is pointless.
+    for name in monitored_names:
         monitoring = {member: told[member].troubles[name] for member in others if name in told[member].troubles}
         for member, problem in monitoring.items():
             if problem:
                 return f"{name} isn't well for {member} ({problem})"
         missing = [member for member in others if member not in monitoring]
-        # Those that are new learn it from its `PrimaryAssignment`, which comes after them: the others do without.
+        # New Sentinels get the name from its `PrimaryAssignment`, which runs later. A majority without them suffices.
         if missing and len(monitoring) < majority(_voters(told, name)):
             return f"{missing[0]} must monitor {name} again before"
     return ""
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The Pods of a set of Sentinels: waits until all of them answer, and replaces those of a former template.
+# The Sentinel rollout loop: waits until all Sentinels respond, and replaces outdated Pods.
 
 PATIENCE_S = 15.0
-#: For how many seconds something must be amiss with a name until a roll no longer waits for it. Sentinels have failed
-#: over by then, if they can, and agents have told those that forgot it. An instance that is paused, or whose servers
-#: crash, or whose agents don't heal, comes later.
+#: Seconds for which a name's problem may delay the rollout. By then the Sentinels have failed over if they can, and the
+#: agents have registered the name again where it was lost. An instance that is paused, crash-looping or has healing
+#: disabled is repaired later in the update, so waiting longer would not help.
 AMISS_S = 60.0
-_LOOK_S = 0.3
+_POLL_S = 0.3
 
 
 @dataclass(frozen=True)
 class SentinelSet:
-    """What `SentinelMonitor` declares. `credentials`: how this program signs in at them."""
+    """The desired state of a `SentinelMonitor`. `credentials` locates the operator's password for the Sentinels."""
 
     place: Place
     directory: SentinelDirectory
@@ -265,20 +284,20 @@ class SentinelSet:
 
     @property
     def declared(self) -> tuple[Sentinel, ...]:
-        """Every declared Sentinel, by ordinal."""
+        """Return the desired Sentinels, ordered by ordinal."""
         return tuple(sentinel(ordinal) for ordinal in range(self.replicas))
 
     def doors(self) -> SentinelAuthCheck:
-        """Connections to them. Errors: those of the API; SecretMissing."""
+        """Return connections to the Sentinels. Raises SecretMissing or another KubeError."""
         return SentinelAuthCheck(self.directory, self.place.transport, self.credentials)
 
     def facts(self) -> list[PodFacts]:
-        """What Kubernetes says of the declared Sentinels' Pods. Errors: those of the API."""
+        """Return the state of the desired Sentinels' Pods. Raises KubeError."""
         return sentinel_facts(self.directory, self.declared)
 
 
 def set_of(props: Props) -> SentinelSet:
-    """The set that the properties declare."""
+    """Return the Sentinel set that a resource's properties describe."""
     place = place_of(props)
     api = api_of(place, patience_s=PATIENCE_S)
     port = int(props.get("port") or SENTINEL_PORT)
@@ -292,36 +311,37 @@ def set_of(props: Props) -> SentinelSet:
 
 
 def to_do(props: Props) -> list[str]:
-    """Lines for a preview: which Sentinels are replaced; nothing where that can't be told now."""
+    """Return preview lines for the Sentinel Pods to relabel or replace, as far as they can be observed."""
     if props.get("paused"):
         return []
     lines: list[str] = []
-    with suppress(ValkeyctlError):  # an API server that doesn't answer is told of elsewhere
-        one = set_of(props)
-        facts = one.facts()
+    with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
+        sentinels = set_of(props)
+        facts = sentinels.facts()
         lines += [f"{fact.pod}: put back {' '.join(fact.lacks)}" for fact in facts if fact.lacks]
         pods = states(facts, revision=str(props.get("workload_revision") or ""))
         if outdated := sorted((member for member, pod in pods.items() if pod.outdated), reverse=True):
             return [*lines, f"replace Sentinels: {', then '.join(map(str, outdated))}"]
-        with one.doors() as doors:
-            if refusing := sorted(doors.ask()[1], reverse=True):
+        with sentinels.doors() as auth_check:
+            if refusing := sorted(auth_check.ask()[1], reverse=True):
                 names = ", then ".join(map(str, refusing))
                 lines.append(f"start Sentinels anew, whose password has changed in their Secret: {names}")
     return lines
 
 
 def roll(props: Props, engine: Engine, tell: Callable[[str], None]) -> None:
-    """Returns when every Sentinel runs, answers, and is of the newest template. Idempotent and resumable.
+    """Replace Sentinel Pods until all are reachable and up to date. Idempotent and resumable.
 
-    Errors: Blocked, DeadlineExceeded, Interrupted, those of the API; SecretMissing.
+    Does nothing if the set is paused. Raises Blocked, DeadlineExceeded, Interrupted, SecretMissing or another
+    KubeError.
     """
     if props.get("paused"):
         return
-    one = set_of(props)
-    for step in put_back_labels(one.directory.api, one.facts()):
+    sentinels = set_of(props)
+    for step in put_back_labels(sentinels.directory.api, sentinels.facts()):
         engine.info(step.message)
-    with one.doors() as doors:
-        _Roll(one, engine, tell, doors, time.monotonic() + one.timeout_s).run()
+    with sentinels.doors() as auth_check:
+        _Roll(sentinels, engine, tell, auth_check, time.monotonic() + sentinels.timeout_s).run()
 
 
 @dataclass
@@ -344,30 +364,32 @@ class _Roll:
         while True:
             self.engine.require()
             facts = self.set.facts()
-            told, refusing = self.doors.ask()
-            self.patience.answered(told)
-            self.patience.judge([fact for fact in facts if fact.member not in told])
-            step = plan_roll(self.set.declared, self._states(facts), told, refusing, self._give_up(told))
+            monitored, refusing = self.doors.ask()
+            self.patience.answered(monitored)
+            self.patience.judge([fact for fact in facts if fact.member not in monitored])
+            step = plan_roll(
+                self.set.declared, self._states(facts), monitored, refusing, self._update_given_up(monitored)
+            )
             workload = self.set.directory.workload()
             if workload is None or not is_observed(workload):
                 self._wait("the StatefulSet controller must take notice", facts)
             elif isinstance(step, Finished):
                 return
             elif isinstance(step, Replace):
-                if shut := self.doors.shut_servers():
-                    self._wait(f"{', '.join(shut)} must take the Sentinels' changed password before", facts)
+                if rejecting := self.doors.shut_servers():
+                    self._wait(f"{', '.join(rejecting)} must take the Sentinels' changed password before", facts)
                 else:
                     self._replace(step, facts)
             else:
                 self._wait(step.why, facts)
 
-    def _give_up(self, told: Mapping[Member, Names]) -> frozenset[str]:
-        """The names with which something has been amiss for so long that waiting won't help."""
-        now, amiss = time.monotonic(), names_amiss(told)
-        self._amiss_since = {name: self._amiss_since.get(name, now) for name in amiss}
+    def _update_given_up(self, told: Mapping[Member, Names]) -> frozenset[str]:
+        """Return the names that have had a problem for `AMISS_S` seconds, and warn when a name first reaches that."""
+        now, problems = time.monotonic(), names_amiss(told)
+        self._amiss_since = {name: self._amiss_since.get(name, now) for name in problems}
         given_up = frozenset(name for name, since in self._amiss_since.items() if now - since >= AMISS_S)
         for name in sorted(given_up - self._given_up):
-            self.engine.warn(f"{name}: {amiss[name]} for {AMISS_S:.0f} s; Sentinels are replaced all the same")
+            self.engine.warn(f"{name}: {problems[name]} for {AMISS_S:.0f} s; Sentinels are replaced all the same")
         self._given_up = given_up
         return given_up
 
@@ -386,7 +408,7 @@ class _Roll:
             if step.idle:
                 delete_now(api, namespace, fact.pod, uid=fact.uid)
             elif refusal := evict(api, namespace, fact.pod, uid=fact.uid):
-                # Asked again when the others have been looked at again: one may be lost meanwhile.
+                # Retry only after observing the other Sentinels again, because one may fail in the meantime.
                 self.refusals.note(fact, refusal, deadline=self.deadline)
                 self._wait(f"{fact.pod} may not be evicted yet: {refusal}", facts)
                 return
@@ -399,9 +421,9 @@ class _Roll:
             raise DeadlineExceeded(
                 f"the Sentinels weren't ready in time: {line}",
                 where=self.set.directory.set_name,
-                remedy=f"{todo[0].upper()}{todo[1:]}. {MORE_TIME}" if (todo := "; ".join(advice(facts))) else MORE_TIME,
+                remedy=f"{fix[0].upper()}{fix[1:]}. {MORE_TIME}" if (fix := "; ".join(advice(facts))) else MORE_TIME,
             )
         if line != self._told:
             self._told = line
             self.tell(line)
-        time.sleep(_LOOK_S)
+        time.sleep(_POLL_S)

@@ -26,63 +26,69 @@ from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import Declaration, Place
 
 # ----------------------------------------------------------------------------------------------------------------------
-# A dialer that signs in with what a Secret says now, or said when it was read before.
+# Authentication across password rotation.
 #
-# Somebody may change a password while an `up` is at work. Servers then take it one after the other, as the kubelet
-# brings it to their Pods, and the former one for some time beside it; but a Pod that starts in between takes the new
-# one alone.
+# The password may change during a `pulumi up`. Running servers pick it up one by one as the kubelet updates their
+# mounted Secret, and accept the old password as well for a while. A Pod that starts in between accepts only the new
+# one.
 
 
 def dialer_by_secret(
     transport: str, api: Api, namespace: str, reference: Mapping[str, str | None] | None, *, instance: str
 ) -> Dialer:
-    """The dialer of a transport, for an instance's servers. Errors: those of `read_credentials` and `dialer_for`."""
+    """Return a dialer for an instance's servers that rereads the Secret when authentication fails.
+
+    Raises the errors of `read_credentials` and `dialer_for`.
+    """
 
     def read() -> Dialer:
-        known = read_credentials(api, namespace, reference, instance=instance)
-        return dialer_for(transport, api, namespace, known)
+        credentials = read_credentials(api, namespace, reference, instance=instance)
+        return dialer_for(transport, api, namespace, credentials)
 
     return BySecret(read)
 
 
 class BySecret:
-    """See the module; a Dialer."""
+    """A Dialer that tries every set of credentials it has read from a Secret, newest first. Thread-safe."""
 
     def __init__(self, read: Callable[[], Dialer]) -> None:
-        """`read` makes a dialer of what the Secret says now. Errors: those of `read`."""
+        """Call `read` once, and propagate its errors. `read` builds a dialer from the Secret's current content."""
         self._read = read
         self._lock = threading.Lock()
-        self._known = (read(),)
+        self._dialers = (read(),)
 
     @property
     def credentials(self) -> Credentials:
-        """The newest that were read."""
-        return self._known[0].credentials
+        """Return the most recently read credentials."""
+        return self._dialers[0].credentials
 
     def dial(self, endpoint: Endpoint, timeout_s: float) -> valkey.Valkey:
-        """See Dialer. Reads the Secret again only where a server takes none of what is known."""
-        refused: AuthFailed | None = None
-        for way in self._ways():
-            try:
-                return way.dial(endpoint, timeout_s)
-            except AuthFailed as error:
-                refused = refused or error
-        assert refused is not None  # noqa: S101 - there always is one way
-        raise refused
+        """Connect and authenticate. Reread the Secret only if the server rejects all cached credentials.
 
-    def _ways(self) -> Iterator[Dialer]:
-        known = self._known
-        yield from known
+        Raises AuthFailed if the server rejects the reread credentials too.
+        """
+        auth_error: AuthFailed | None = None
+        for dialer in self._candidate_dialers():
+            try:
+                return dialer.dial(endpoint, timeout_s)
+            except AuthFailed as error:
+                auth_error = auth_error or error
+        assert auth_error is not None  # noqa: S101 - there is always at least one dialer
+        raise auth_error
+
+    def _candidate_dialers(self) -> Iterator[Dialer]:
+        cached = self._dialers
+        yield from cached
         with suppress(KubeError), self._lock:
-            if self._known is known:
+            if self._dialers is cached:
                 newest = self._read()
-                if all(newest.credentials != one.credentials for one in known):
-                    self._known = (newest, *known)
-        yield from self._known[: len(self._known) - len(known)]
+                if all(newest.credentials != dialer.credentials for dialer in cached):
+                    self._dialers = (newest, *cached)
+        yield from self._dialers[: len(self._dialers) - len(cached)]
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What a topology works with: the API, the dialer, the directory, the specification. Made anew for each method call.
+# Sessions. Each provider call opens its own.
 
 
 @functools.cache
@@ -91,22 +97,30 @@ def _connected(kubeconfig: str | None, context: str | None) -> Api:
 
 
 def api_of(place: Place, *, patience_s: float = 0.0) -> Api:
-    """The API server of a place. Sends nothing yet.
+    """Return the Kubernetes client for `place`, without sending a request.
 
-    All methods that one process serves share its connections, and the token of a credential plugin, which may take a
-    second to get; a process lives as long as one `up`.
+    The client is cached for the life of the process, which is one `pulumi up`. All provider calls therefore share its
+    connections and its credential plugin token, which can take a second to obtain. `patience_s` is the number of
+    seconds for which requests are retried while the API server is unavailable.
     """
     shared = _connected(place.kubeconfig, place.context)
     return shared.patient(patience_s) if patience_s else shared
 
 
 def dialer_of(place: Place, api: Api, reference: Mapping[str, str | None] | None) -> Dialer:
-    """The way to an instance's servers, with the password from a Secret. Errors: SecretMissing; those of the API."""
+    """Return a dialer for the instance's servers, with the password from the Secret that `reference` names.
+
+    Raises SecretMissing or another KubeError.
+    """
     return dialer_by_secret(place.transport, api, place.namespace, reference, instance=place.instance)
 
 
 def hold_for_up(api: Api, place: Place, engine: Engine, tell: Callable[[str], None]) -> AbstractContextManager[Lease]:
-    """The instance's Lease, held for an `up` of its owner while a block runs. Errors: LeaseHeld; Interrupted."""
+    """Return a context manager that holds the instance's Lease on behalf of `pulumi up`.
+
+    `tell` receives progress lines while another holder has the Lease. Entering the context raises LeaseHeld if the
+    Lease cannot be acquired, and Interrupted if the Pulumi CLI exits.
+    """
     return hold(
         api,
         place.namespace,
@@ -120,7 +134,7 @@ def hold_for_up(api: Api, place: Place, engine: Engine, tell: Callable[[str], No
 
 @dataclass(frozen=True)
 class Session:
-    """One declaration with the ways to its Pods."""
+    """The desired state of a cluster, with the clients that reach its Pods."""
 
     declaration: Declaration
     api: Api
@@ -130,24 +144,25 @@ class Session:
 
     @property
     def place(self) -> Place:
-        """Where the instance is."""
+        """Return the instance's location."""
         return self.declaration.place
 
     @property
     def members(self) -> Sequence[Member]:
-        """The declared members."""
+        """Return the desired members."""
         return self.spec.members
 
     @property
     def live_settings(self) -> Mapping[str, str]:
-        """What every running server is to have, as it tells it."""
+        """Return the directives that every running server must have, in the form that `CONFIG GET` returns."""
         return self.declaration.live_settings
 
 
 def open_session(declaration: Declaration, *, formed: bool, patience_s: float = 0.0) -> Session:
-    """Reads the credentials, prepares the ways, and finds out which shards are leaving.
+    """Read the credentials, create the clients, and find the shards that are being removed.
 
-    Errors: those of the API; SecretMissing.
+    `formed` is whether the cluster has ever been Ready; `patience_s` is as for `api_of`. Raises SecretMissing or
+    another KubeError.
     """
     place = declaration.place
     api = api_of(place, patience_s=patience_s)
@@ -158,7 +173,7 @@ def open_session(declaration: Declaration, *, formed: bool, patience_s: float = 
         dialer=dialer_of(place, api, declaration.credentials),
         directory=directory,
         spec=replace(
-            # None of these is for agents: they act on no consent, and move neither slots nor a role that serves.
+            # Agents get none of these fields: they never accept data loss, migrate slots or move a healthy primary.
             _spec(declaration, formed=formed),
             accept_data_loss=declaration.allow_data_loss,
             primaries=declaration.primaries,
@@ -183,7 +198,7 @@ def _spec(declaration: Declaration, *, formed: bool) -> Spec:
 
 
 def for_agents(declaration: Declaration, *, formed: bool) -> DeclaredState:
-    """What the agents are told of a declaration."""
+    """Return the desired state that is published to the agents."""
     spec = _spec(declaration, formed=formed)
     return DeclaredState(
         declaration.place.owner, spec, declaration.port, heal=declaration.heal, paused=declaration.paused
@@ -191,7 +206,7 @@ def for_agents(declaration: Declaration, *, formed: bool) -> DeclaredState:
 
 
 def declared(declaration: Declaration) -> Declared:
-    """What the status ConfigMap says of a declaration."""
+    """Return the summary of the desired state that is stored in the status ConfigMap."""
     return Declared(
         shards=declaration.shards,
         replicas=declaration.replicas,

@@ -19,99 +19,101 @@ from valkeyctl.operations.props import Place
 from valkeyctl.operations.session import api_of
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The first word of a deletion: that the whole instance goes, where it is this stack's still.
+# The first step of a deletion: marking the instance, if this stack still owns it.
 
 
 def say_it_goes(place: Place, urn: str) -> None:
-    """Writes it into the status. `urn`: of what is deleted.
+    """Mark the instance as being deleted in its status. `urn` identifies the resource that Pulumi is deleting.
 
-    Errors: ChangeRefused, where the instance was handed over to another stack: Pulumi deletes by name, whosever it is;
-    those of the API.
+    Raises ChangeRefused if another stack now owns the instance, because Pulumi deletes objects by name regardless of
+    their owner. Raises KubeError if a request fails.
     """
-    api, other = api_of(place), ""
-    for owner in dict.fromkeys((place.owner, _present(place.owner, urn))):
-        other = mark_destroying(api, place.namespace, place.instance, owner)
-        if not other:
+    api, other_owner = api_of(place), ""
+    for owner in dict.fromkeys((place.owner, _current_owner(place.owner, urn))):
+        other_owner = mark_destroying(api, place.namespace, place.instance, owner)
+        if not other_owner:
             return
     raise ChangeRefused(
-        f"it belongs to {other} now, and what would be deleted are its objects, with their data",
+        f"it belongs to {other_owner} now, and what would be deleted are its objects, with their data",
         where=place.instance,
         remedy="Take its component out of this stack's state, which deletes nothing: `pulumi stack --show-urns` names "
         "it, for `pulumi state delete --target-dependents <URN>`.",
     )
 
 
-def _present(owner: str, urn: str) -> str:
-    """The owner by the name that the stack has now: after a rename an `up` may have come half way."""
+def _current_owner(owner: str, urn: str) -> str:
+    """Return `owner` with the project and stack names from `urn`. An update after a rename may have written those."""
     organization, _, rest = owner.partition("/")
     stack, _, project = urn.removeprefix("urn:pulumi:").partition("::")
     return "/".join((organization, project.partition("::")[0], stack, rest.rpartition("/")[2])) if urn else owner
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# What volume claims that stay remember of an instance that is destroyed, for when it comes back to them.
+# State that is saved on retained PVCs, for an instance that is later recreated on them.
 #
-# That it was Ready above all: what is missing then is a loss, which takes a person's consent. Of a cluster also which
-# shards had slots; their roles its nodes have on their disks.
+# The most important fact is that the instance has been Ready: missing data is then a loss, which requires
+# `allowDataLoss`. A cluster also saves its slot layout; its nodes store their roles on their own volumes.
 #
-# Which of a dataset's disks has the newest data can't always be read from them: an append-only file doesn't say how far
-# it is in the stream. The one of the last primary has, and that is known by the status, the Lease and the endpoints,
-# which all go.
+# A replication group saves its last primary, whose volume has the newest data. The volumes alone cannot always show
+# this, because an AOF records no replication offset. The status, the Lease and the EndpointSlice identify the primary,
+# but are all deleted with the instance.
 
 REMEMBERED_ANNOTATION = "valkeyctl/remembered"
-#: What of the status' data is of use to an instance that comes back.
-_KEPT = ("formed", "empty", "handedOver", "layout", "primaries")
+#: The keys of the status ConfigMap that a recreated instance needs.
+_RETAINED_STATUS_KEYS = ("formed", "empty", "handedOver", "layout", "primaries")
 
 
 def remember(api: Api, namespace: str, instance: str, owner: str, claims: Sequence[str]) -> None:
-    """Notes on those of the claims that are to stay who was the primary last, and that there is data.
+    """Annotate the retained PVCs among `claims` with the instance's status and last primary. Idempotent.
 
-    One that a StatefulSet has made anew, since it was deleted by hand, says neither whose it is nor that it stays: it
-    is told both, or the next `up` would take it for somebody else's.
+    Call this after all Pods have stopped and before any other object of the instance is deleted. No state is saved if
+    the instance was never Ready or its status is gone. Raises KubeError.
 
-    To be called when no Pod runs any more, and before anything else of the instance goes. Idempotent; an instance that
-    never was Ready, or whose status has gone, leaves nothing to remember. Errors: those of the API.
+    A PVC that the StatefulSet recreated after a manual deletion lacks the owner and reclaim annotations. It gets both,
+    or the next update would treat it as foreign.
     """
     status = api.find(path_of("v1", "configmaps", namespace, status_name(instance))) or {}
-    known: dict[str, str] = {key: value for key, value in (status.get("data") or {}).items() if key in _KEPT}
+    retained: dict[str, str] = {
+        key: value for key, value in (status.get("data") or {}).items() if key in _RETAINED_STATUS_KEYS
+    }
     remembered: dict[str, str] = {}
-    if "formed" in known:
+    if "formed" in retained:
         if primary := last_primary(api, namespace, instance):
-            known["primaries"] = json.dumps({"s0": primary})
-        remembered = {REMEMBERED_ANNOTATION: json.dumps(known, sort_keys=True)}
-    for name, notes in _found(api, namespace, claims):
-        made_anew = not {OWNER_ANNOTATION, RECLAIM_ANNOTATION} & set(notes)
-        note = {**remembered, **({OWNER_ANNOTATION: owner, RECLAIM_ANNOTATION: "Retain"} if made_anew else {})}
-        if note and (made_anew or notes.get(RECLAIM_ANNOTATION) == "Retain"):
+            retained["primaries"] = json.dumps({"s0": primary})
+        remembered = {REMEMBERED_ANNOTATION: json.dumps(retained, sort_keys=True)}
+    for name, claim_annotations in _existing_claims(api, namespace, claims):
+        recreated = not {OWNER_ANNOTATION, RECLAIM_ANNOTATION} & set(claim_annotations)
+        patch = {**remembered, **({OWNER_ANNOTATION: owner, RECLAIM_ANNOTATION: "Retain"} if recreated else {})}
+        if patch and (recreated or claim_annotations.get(RECLAIM_ANNOTATION) == "Retain"):
             with suppress(ApiNotFound):
                 path = path_of("v1", "persistentvolumeclaims", namespace, name)
-                api.merge(path, {"metadata": {"annotations": note}})
+                api.merge(path, {"metadata": {"annotations": patch}})
 
 
 def recall(api: Api, namespace: str, claims: Sequence[str]) -> Mapping[str, str]:
-    """What claims that are there remember, as data of a status; empty where none does. Errors: those of the API."""
-    for _, notes in _found(api, namespace, claims):
+    """Return the status data saved on the first annotated PVC, or an empty map. Raises KubeError."""
+    for _, claim_annotations in _existing_claims(api, namespace, claims):
         with suppress(KeyError, ValueError):
-            return {key: str(value) for key, value in json.loads(notes[REMEMBERED_ANNOTATION]).items()}
+            return {key: str(value) for key, value in json.loads(claim_annotations[REMEMBERED_ANNOTATION]).items()}
     return {}
 
 
 def last_primary(api: Api, namespace: str, instance: str) -> str:
-    """The Pod of who was the primary last; "" where neither the Lease tells nor the endpoints, which agents write as
-    soon as the role moves. Errors: those of the API.
+    """Return the Pod name of the last primary, or "" if it is unknown. Raises KubeError.
 
-    The Lease names a successor before that is the primary: whether it has become that the endpoints tell.
+    The primary Lease is used first. During a role change it names the successor before its promotion, so in that case,
+    or without a Lease, the primary Service's EndpointSlice decides. Agents update it as soon as the role moves.
     """
     lease = read_primacy(api, namespace, instance)
     holder = lease.holder if lease is not None else None
     if lease is not None and holder and not lease.yielding and lease.served_by in (None, holder.member):
         return pod_name(instance, holder.member)
-    behind = api.find(slice_path(namespace, primary_service_name(instance)))
-    return next(iter(members_in(behind)), "") if behind else ""
+    endpoint_slice = api.find(slice_path(namespace, primary_service_name(instance)))
+    return next(iter(members_in(endpoint_slice)), "") if endpoint_slice else ""
 
 
-def _found(api: Api, namespace: str, claims: Sequence[str]) -> Iterator[tuple[str, Mapping[str, str]]]:
-    """Those of the claims that are there, in their order, with their annotations."""
+def _existing_claims(api: Api, namespace: str, claims: Sequence[str]) -> Iterator[tuple[str, Mapping[str, str]]]:
+    """Return (name, annotations) for each of the PVCs that exists, in the given order."""
     wanted = [Wanted("v1", "PersistentVolumeClaim", name) for name in claims]
-    there = find(api, namespace, wanted)
-    return ((one.name, there[one]["metadata"].get("annotations") or {}) for one in wanted if one in there)
+    existing = find(api, namespace, wanted)
+    return ((claim.name, existing[claim]["metadata"].get("annotations") or {}) for claim in wanted if claim in existing)

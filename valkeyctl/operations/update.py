@@ -37,42 +37,49 @@ from valkeyctl.operations.rollout import Decide, PodReplacer, Rollout, RolloutCo
 from valkeyctl.operations.rollout_plan import Terms, at_risk, states
 from valkeyctl.operations.session import Session, api_of, declared, for_agents, hold_for_up, open_session
 
-#: How long an API server that doesn't answer is put up with in the middle of the work.
+#: Seconds for which requests are retried when the API server stops responding during an update.
 PATIENCE_S = 15.0
 
 
 def run(
     declaration: Declaration, engine: Engine, tell: Callable[[str], None], *, formed: bool = False
 ) -> dict[str, Any]:
-    """Makes Valkey what is declared, and returns the outputs. Idempotent and resumable.
+    """Reconcile the cluster to the desired state, and return the resource's outputs. Idempotent and resumable.
 
-    `tell` takes progress lines. `formed`: Pulumi's state knows that the instance was Ready once; the status, which
-    knows it too, may have been deleted. Errors: LeaseHeld, ConvergeFailed, those of the API.
+    Args:
+        tell: Receives progress lines.
+        formed: Whether Pulumi's state records that the cluster has been Ready. The status ConfigMap records this too,
+            but may have been deleted.
+
+    Raises:
+        LeaseHeld: Another process holds the instance's Lease.
+        ConvergeFailed: The desired state was not reached.
+        KubeError: A Kubernetes request failed.
     """
     deadline = Deadline(time.monotonic() + declaration.timeout_s, declaration.timeout_s)
     place = declaration.place
     engine.require()
     api = api_of(place, patience_s=PATIENCE_S)
     with hold_for_up(api, place, engine, tell) as lease:
-        # Read under the Lease: whoever held it until now may have formed the instance, or let members go.
-        before = read_status(api, place.namespace, place.instance)
-        # One that is being destroyed has lost its topology, and Pulumi's state may not get it back.
-        finished = formed or bool(before and before.finished and not before.destroying)
-        formed = formed or bool(before and before.formed)
+        # Read under the Lease: the previous holder may have formed the cluster or removed members.
+        previous = read_status(api, place.namespace, place.instance)
+        # An interrupted destroy has deleted the `SlotAssignment`, which may not return to Pulumi's state.
+        finished = formed or bool(previous and previous.finished and not previous.destroying)
+        formed = formed or bool(previous and previous.formed)
         session = open_session(declaration, formed=formed, patience_s=PATIENCE_S)
         recorder = Recorder(api, place.namespace, place.instance, session.directory.workloads())
-        account = ProgressReporter(api, place, engine, tell, recorder, deadline)
-        # What is declared now is told when it is sure to come: should it be refused, or this run be killed before that,
-        # the instance is still what it was.
-        known = before.declared if before else None
-        account.begin(before, known or declared(declaration), formed=formed, finished=finished)
-        work = _Work(session, engine, lease, account, deadline)
+        reporter = ProgressReporter(api, place, engine, tell, recorder, deadline)
+        # Keep the previous spec in the status until the capacity check has passed. If the check refuses the change, or
+        # this run is killed first, the cluster is unchanged.
+        previous_spec = previous.declared if previous else None
+        reporter.begin(previous, previous_spec or declared(declaration), formed=formed, finished=finished)
+        work = _Work(session, engine, lease, reporter, deadline)
         try:
             work.survey_room()
             work.tell_agents(formed=formed)
             drop_former_fields(api, place.namespace, session.directory.workloads())
-            account.keep(put_back_sizes(session.directory, session.spec.members))
-            account.keep(put_back_labels(api, pod_facts(session.directory, session.spec.everybody)))
+            reporter.keep(put_back_sizes(session.directory, session.spec.members))
+            reporter.keep(put_back_labels(api, pod_facts(session.directory, session.spec.everybody)))
             view = work.bring_about()
             warnings = await_settings(session, deadline=deadline.at, tell=tell, may_go_on=work.may_go_on)
         except ValkeyctlError as error:
@@ -99,53 +106,59 @@ class _Work:
     _loss_told: bool = False
 
     def __post_init__(self) -> None:
-        session, account = self.session, self.account
-        self.watch = PodWatch(session.directory, lambda line: account.tell(f"{self.pods.progress}{line}"))
-        hands = RolloutContext(
+        session, reporter = self.session, self.account
+        self.watch = PodWatch(session.directory, lambda line: reporter.tell(f"{self.pods.progress}{line}"))
+        context = RolloutContext(
             may_go_on=self.may_go_on,
-            did=lambda step: account.keep((step,)),
+            did=lambda step: reporter.keep((step,)),
             warn=self.engine.warn,
-            tell=account.tell,
+            tell=reporter.tell,
             replaced=self.watch.patience.forget,
             deadline=self.deadline,
         )
         self.pods = PodReplacer(
-            session.api, session.place, session.directory, session.spec.members, session.spec.leaving, hands
+            session.api, session.place, session.directory, session.spec.members, session.spec.leaving, context
         )
         terms = Terms(session.declaration.parallel_shards, numbers_of(session.declaration.version))
         self.roll = Rollout(session, terms, self.pods, self.converge)
         self.room = CapacityCheck(session.dialer, session.live_settings, self.engine.warn)
 
-    # --- before and during -------------------------------------------------------------------------------------------
+    # --- Reconciliation ----------------------------------------------------------------------------------------------
 
     def survey_room(self) -> None:
-        """Sees whether slots fit where they are to go. Errors: Blocked, before agents hear of what can't be."""
+        """Check that the slots to migrate fit into their target shards.
+
+        Raises Blocked if they do not. Call this before `tell_agents`, so that agents never receive an impossible spec.
+        """
         session, declaration = self.session, self.session.declaration
         if not declaration.new_layout:
             return
         if (keys := keys_that_fit(session)) is not None:
             self.room.keys = keys
         else:
-            is_short = self.room.survey(session.spec, observe(session.spec, session.directory(), session.dialer))
-            self._slots_wait = is_short and declaration.more_memory
+            lacks_capacity = self.room.survey(session.spec, observe(session.spec, session.directory(), session.dialer))
+            self._slots_wait = lacks_capacity and declaration.more_memory
 
     def tell_agents(self, *, formed: bool) -> None:
-        """Says to the Pods' agents what is declared: from now on they go towards it, should this run not get there.
+        """Publish the desired state to the agents, which continue toward it if this run does not finish.
 
-        Errors: those of the API; what is declared must not differ from what they are told.
+        Raises KubeError: the update must not continue while the agents have a different spec.
         """
         place, declaration = self.session.place, self.session.declaration
         write_declared(self.session.api, place.namespace, place.instance, for_agents(declaration, formed=formed))
-        if self.account.status.declared != (told := declared(declaration)):
-            self.account.status = replace(self.account.status, declared=told)
+        if self.account.status.declared != (desired := declared(declaration)):
+            self.account.status = replace(self.account.status, declared=desired)
             self.account.write()
 
     def bring_about(self) -> View:
-        """Makes Valkey and the Pods what is declared."""
+        """Reconcile the cluster and roll out its Pods. Return the final observed state."""
         return self.roll.run(slots_wait=self._slots_wait)
 
     def converge(self, spec: Spec, decide: Decide, at_most_s: float) -> View:
-        """One converge of the data plane, within what is left of the time; while slots move, that is no less."""
+        """Run the reconcile loop for at most `at_most_s` seconds, within the update's deadline.
+
+        Progress in a slot migration extends the deadline.
+        """
         return converge(
             spec,
             self.session.directory,
@@ -158,72 +171,75 @@ class _Work:
         )
 
     def _decide(self, decide: Decide, spec: Spec, view: View) -> Plan:
-        """The planner's word; what it saw is kept, so that `may_go_on` knows who doesn't answer."""
+        """Return the plan of `decide`, and keep the view so that `may_go_on` can find unreachable members."""
         self._seen = view
         spec = replace(spec, no_room=self._no_room)
         self.watch.patience.answered(view.nodes)
-        what = decide(spec, with_blank(spec, view, self.session.directory))
-        # Back to where they were when all was well, slots may always go.
-        return self.room.judge(spec, view, what) if self.session.declaration.new_layout else what
+        planned = decide(spec, with_blank(spec, view, self.session.directory))
+        # A return to the last Ready layout is always allowed, so only a new layout gets the capacity check.
+        return self.room.judge(spec, view, planned) if self.session.declaration.new_layout else planned
 
     def may_go_on(self) -> None:
-        """Raises where the work must stop: pulumi is gone, the Lease is lost, or Pods are stuck for good."""
+        """Raise if the Pulumi CLI has exited, the Lease is lost, or a Pod is permanently stuck.
+
+        If a Pod lacks cluster capacity, scale drained shards to zero to free some.
+        """
         self.engine.require()
         self.lease.check()
-        if (seen := self._seen) is not None:
+        if (view := self._seen) is not None:
             spec = self.session.spec
-            missing = (one.for_s for one in seen.missing.values())
-            k = ClusterState(spec, seen)
-            if self.watch.look(missing, spec.everybody, lambda: k.awaited, spec.leaving):
+            missing = (entry.for_s for entry in view.missing.values())
+            state = ClusterState(spec, view)
+            if self.watch.look(missing, spec.everybody, lambda: state.awaited, spec.leaving):
                 self._no_room = True
-                self.account.keep(make_room(self.session.directory, k))
+                self.account.keep(make_room(self.session.directory, state))
 
     def progress(self, now: Progress) -> None:
-        """Shows a line, and keeps each step that was done: in the output, in Events, in the status."""
+        """Report progress and completed steps, and warn once if previously owned slots go to empty nodes."""
         assigned_slots = any(step.step_type is AssignSlots for step in now.new)
         if self.account.status.formed and not self._loss_told and assigned_slots:
             self._loss_told = True
             self.engine.warn(
                 "servers without data get slots that had an owner before: what these held is gone, functions too"
             )
-        # A step of a roll isn't the end: there is more to do.
+        # A Ready cluster between two rollout steps is not the end of the update.
         self.account.progress(now, self.pods.progress, more_to_do=self.roll.has_more_to_do)
 
-    # --- after -------------------------------------------------------------------------------------------------------
+    # --- Results -----------------------------------------------------------------------------------------------------
 
     def succeeded(self, view: View) -> dict[str, Any]:
-        """Writes down the good end, and returns the outputs."""
+        """Record the success in the status, and return the resource's outputs."""
         if self.session.spec.leaving and not self.session.declaration.new_layout:
-            # Nobody is going to delete what Pulumi has no state of, as after an `up` that was killed and taken back.
-            # Where the API server doesn't take it now, the next `up` sees that there is something to do.
+            # Pulumi never deletes StatefulSets that are missing from its state, as after a scale-out that was killed
+            # and then reverted. If scaling them down fails now, the next `pulumi up` detects it as drift.
             with suppress(ValkeyctlError):
-                k = ClusterState(self.session.spec, view)
-                self.account.keep(make_room(self.session.directory, k, sure_after_s=0.0))
-        found = report(self.session.spec, view)
+                state = ClusterState(self.session.spec, view)
+                self.account.keep(make_room(self.session.directory, state, sure_after_s=0.0))
+        health = report(self.session.spec, view)
         facts = self.watch.facts(self.session.spec.members)
-        self._record(found, facts, formed=True)
-        for one in found.conditions:
-            if one.type == DISKS and one.status is Status.FALSE:
-                self.engine.warn(one.message)
-        self.account.end_well(found.phase, self._summary(found))
+        self._record(health, facts, formed=True)
+        for condition in health.conditions:
+            if condition.type == DISKS and condition.status is Status.FALSE:
+                self.engine.warn(condition.message)
+        self.account.end_well(health.phase, self._summary(health))
         if not self.session.spec.formed:
             self.tell_agents(formed=True)
-        return outputs_of(self.session, found, facts)
+        return outputs_of(self.session, health, facts)
 
     def failed(self, error: ValkeyctlError) -> ValkeyctlError:
-        """Writes down the bad end, and returns what the user gets to read."""
+        """Record the failure in the status, and return the error to show to the user."""
         spec = self.session.spec
-        facts, every = self.watch.facts(spec.members), self.watch.facts(spec.everybody)
+        facts, all_facts = self.watch.facts(spec.members), self.watch.facts(spec.everybody)
         view = getattr(error, "view", None)
         if not isinstance(view, View):
-            view = self._view()
+            view = self._try_observe()
         if view is None:
-            return self.account.end_badly(error, Phase.UNREACHABLE, every)
-        found = report(spec, view)
-        self._record(found, facts, formed=self.account.status.formed)
-        return self.account.end_badly(error, found.phase, every, at_risk(spec, view, states(facts)))
+            return self.account.end_badly(error, Phase.UNREACHABLE, all_facts)
+        health = report(spec, view)
+        self._record(health, facts, formed=self.account.status.formed)
+        return self.account.end_badly(error, health.phase, all_facts, at_risk(spec, view, states(facts)))
 
-    def _view(self) -> View | None:
+    def _try_observe(self) -> View | None:
         try:
             return observe(self.session.spec, self.session.directory(), self.session.dialer)
         except ValkeyctlError:
