@@ -1,1 +1,1 @@
-"""The agent, without servers and without Kubernetes."""
+"""Unit tests of `valkeyctl.agent`. They need neither Valkey nor Kubernetes."""

@@ -1,4 +1,4 @@
-"""A member's place in a folder, and parts of an agent that a test plays."""
+"""Fakes for the components of an agent, and a member environment in a temporary directory."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SLOTS = SlotSet.span(0, 16383)
 
 
 def place(folder: Path, member: Member = ONE) -> Environment:
-    """The environment of a member whose mounts are folders; its Secret and settings are there."""
+    """Return an `Environment` whose mounts are directories in `folder`, and write its configuration and password."""
     for name in ("config", "data", "run", "run-kept"):
         (folder / name).mkdir(exist_ok=True)
     (folder / "config" / "valkey.conf").write_text("appendonly no\n")
@@ -43,7 +43,7 @@ def place(folder: Path, member: Member = ONE) -> Environment:
 
 
 def primary_tale(**changed: object) -> MemberStatus:
-    """ONE, down and held, a primary with nothing on its disk whose replica was OTHER."""
+    """Return the status of `ONE`: a primary of `OTHER` that is down, held at the startup gate, and has no data."""
     fields: dict[str, object] = {
         "member": ONE,
         "server": Server.DOWN,
@@ -58,7 +58,7 @@ def primary_tale(**changed: object) -> MemberStatus:
 
 
 def replica_tale(**changed: object) -> MemberStatus:
-    """OTHER, up, a replica of ONE that has all its data."""
+    """Return the status of `OTHER`: a running replica that is in sync with `ONE`."""
     fields: dict[str, object] = {
         "member": OTHER,
         "server": Server.UP,
@@ -74,13 +74,13 @@ def replica_tale(**changed: object) -> MemberStatus:
 
 
 def promoted_tale() -> MemberStatus:
-    """OTHER after it was promoted."""
+    """Return the status of `OTHER` after its promotion."""
     return replica_tale(role=Role.PRIMARY, primary_id="", slots=SLOTS, config_epoch=2, current_epoch=2, owners=())
 
 
 @dataclass
 class PlayedWatch:
-    """A watch whose state a test sets."""
+    """A fake server monitor whose state the test sets."""
 
     state: ServerState = field(default_factory=lambda: ServerState(0, Phase.DOWN, time.monotonic(), time.monotonic()))
     pokes: int = 0
@@ -93,13 +93,13 @@ class PlayedWatch:
         return self.state
 
     def look_again(self, _timeout_s: float) -> ServerState:
-        """A look that shows the same again; one that comes too late where `late`."""
+        """Return the same state with a new timestamp, or with the old one if `late` simulates a timeout."""
         if not self.late:
             self.state = replace(self.state, at=time.monotonic())
         return self.state
 
     def turn(self, phase: Phase, *, info: bytes = b"") -> ServerState:
-        """Take another state, and return it."""
+        """Switch to a new state in `phase`, and return it."""
         now = time.monotonic()
         self.state = ServerState(self.state.number + 1, phase, now, now, info=info)
         return self.state
@@ -107,7 +107,7 @@ class PlayedWatch:
 
 @dataclass
 class PlayedTelling:
-    """Tells the tale that a test gives; an exception is raised."""
+    """A fake `MemberStatus` provider that returns `tale`, or raises it if it is an exception."""
 
     tale: MemberStatus | Exception
     missed: int = 0
@@ -126,7 +126,7 @@ class PlayedTelling:
 
 @dataclass
 class PlayedPeers:
-    """Answers with the tales that a test gives."""
+    """A fake peer API that returns the statuses from `tales` and records the members queried."""
 
     tales: Callable[[], Mapping[Member, MemberStatus]]
     asked: list[frozenset[Member]] = field(default_factory=list[frozenset[Member]])
@@ -134,11 +134,11 @@ class PlayedPeers:
     def ask(self, members: Iterable[Member], _timeout_s: float) -> Mapping[Member, MemberStatus]:
         wanted = frozenset(members)
         self.asked.append(wanted)
-        return {member: tale for member, tale in self.tales().items() if member in wanted}
+        return {member: status for member, status in self.tales().items() if member in wanted}
 
 
 class Running:
-    """Runs a part's thread while the context lasts. It must end when it is asked to."""
+    """A context manager that runs a component in a thread, and asserts on exit that it stopped without an error."""
 
     def __init__(self, run: Callable[[threading.Event], None]) -> None:
         self.stopping = threading.Event()
@@ -148,7 +148,7 @@ class Running:
     def _run(self, run: Callable[[threading.Event], None]) -> None:
         try:
             run(self.stopping)
-        except BaseException as error:  # noqa: BLE001 - told when the context ends
+        except BaseException as error:  # noqa: BLE001 - reported on exit
             self._failure = error
 
     def __enter__(self) -> Running:
@@ -163,7 +163,7 @@ class Running:
 
 
 def eventually(holds: Callable[[], object], within_s: float = 10.0) -> None:
-    """Return once it holds; fail when it doesn't in time."""
+    """Poll until `holds` returns a true value. Fails after `within_s` seconds."""
     deadline = time.monotonic() + within_s
     while not holds():
         assert time.monotonic() < deadline, "never came true"

@@ -1,4 +1,4 @@
-"""Tales of a 3x1 (or 3x2) cluster, as its members tell them, for tests that change one thing."""
+"""`MemberStatus` builders for a cluster of three shards with one or two replicas each."""
 
 from __future__ import annotations
 
@@ -16,22 +16,22 @@ P0, R0, R0B, P1, P2 = Member(0, 0), Member(0, 1), Member(0, 2), Member(1, 0), Me
 
 
 def snapshot(offset: int | None = 400, *, place: str = "", written_at: float = 500.0) -> Data:
-    """A snapshot of shard 0's last run, or of another."""
+    """Return the metadata of an RDB. `place` is its replication ID, by default that of shard 0."""
     return Data(Kind.SNAPSHOT, place or stream(0), offset, written_at)
 
 
 def log(written_at: float = 1000.0, *, full: bool = False) -> Data:
-    """A log that was last written to at this time."""
+    """Return the metadata of an AOF last modified at `written_at`. `full` means `appendfsync always`."""
     return Data(Kind.FULL_LOG if full else Kind.LOG, written_at=written_at)
 
 
 def placed_log(offset: int) -> Data:
-    """The log of shard 0's primary; copies that kept up with it had come this far."""
+    """Return the metadata of the AOF of shard 0's primary, with the offset that its in-sync replicas reached."""
     return replace(log(), replication_id=stream(0), offset=offset)
 
 
 def live(offset: int = 970) -> Data:
-    """What a running member of shard 0 has."""
+    """Return the metadata of the in-memory data of a running member of shard 0."""
     return Data(Kind.LIVE, stream(0), offset)
 
 
@@ -47,7 +47,7 @@ def _followers(shard: int, replicas: Iterable[Member], but: Member) -> tuple[Fol
 def primary(
     data: Data, member: Member = P0, *, server: Server = Server.DOWN, replicas: Iterable[Member] = (R0,)
 ) -> MemberStatus:
-    """A primary; one that is down is held."""
+    """Return the status of a primary. A server that is down is held at the startup gate."""
     return MemberStatus(
         member=member,
         server=server,
@@ -70,7 +70,7 @@ def replica(
     synced: bool | None = True,
     replicas: Iterable[Member] = (R0,),
 ) -> MemberStatus:
-    """A replica of the first member of its shard."""
+    """Return the status of a replica of the first member of its shard."""
     return MemberStatus(
         member=member,
         server=server,
@@ -87,7 +87,7 @@ def replica(
 
 
 def promoted(tale: MemberStatus, *, epoch: int = 9) -> MemberStatus:
-    """The same member after it took its primary's place."""
+    """Return the status of the replica `tale` after its promotion at `epoch`."""
     return replace(
         tale,
         role=Role.PRIMARY,
@@ -100,5 +100,5 @@ def promoted(tale: MemberStatus, *, epoch: int = 9) -> MemberStatus:
 
 
 def told(*tales: MemberStatus) -> dict[Member, MemberStatus]:
-    """What was heard, by member."""
-    return {tale.member: tale for tale in tales}
+    """Index statuses by member."""
+    return {status.member: status for status in tales}

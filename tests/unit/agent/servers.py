@@ -1,4 +1,4 @@
-"""Servers that are none: they say what a test wants, on a loopback address."""
+"""A scripted TCP server on a loopback address."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from contextlib import suppress
 
 
 class Scripted:
-    """Accepts connections and answers each read of bytes with what `answer` makes of them; None hangs up."""
+    """A server that replies to each chunk it receives with `answer(chunk)`. None closes the connection."""
 
     def __init__(self, answer: Callable[[bytes], bytes | None]) -> None:
         self._answer = answer
@@ -20,19 +20,19 @@ class Scripted:
         threading.Thread(target=self._accept, daemon=True).start()
 
     def end(self) -> None:
-        """End as a process does: nobody listens, and every connection breaks."""
-        # Only closing it would leave it listening for as long as a thread waits in `accept`.
+        """Simulate a process exit: stop listening and close all connections."""
+        # `close` alone leaves the socket listening while a thread is blocked in `accept`.
         self._listening.shutdown(socket.SHUT_RDWR)
         self._listening.close()
         self.hang_up()
 
     def close(self) -> None:
-        """End, if that hasn't been done."""
+        """Stop the server. Idempotent."""
         if self._listening.fileno() >= 0:
             self.end()
 
     def hang_up(self) -> None:
-        """Break every connection, and go on listening."""
+        """Close all connections, but keep listening."""
         while self._open:
             connection = self._open.pop()
             with suppress(OSError):

@@ -1,4 +1,4 @@
-"""Runs a program against an engine that registers nothing and remembers everything it is asked to register."""
+"""A mock Pulumi engine that runs a program and records its resource registrations without creating anything."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ import pulumi
 from google.protobuf.json_format import MessageToDict
 from pulumi.runtime import mocks, rpc, settings
 
-#: Under this key the engine marks a secret in what it is sent.
+#: The signature key that marks a secret in serialized inputs.
 SECRET = rpc._special_sig_key
 
 
 @dataclass(frozen=True)
 class Registered:
-    """A resource as the engine was asked for it. `inputs` are plain, secrets unwrapped; names stand for resources."""
+    """One resource registration. Secrets in `inputs` are unwrapped, and other resources appear as their `label`."""
 
     type: str
     name: str
@@ -27,14 +27,14 @@ class Registered:
     provider: str
     depends_on: frozenset[str]
     ignore_changes: tuple[str, ...]
-    #: None where the program doesn't say it: then the parent's holds.
+    #: None if the program does not set the option, in which case the parent's value applies.
     retain_on_delete: bool | None
-    #: Types under which the engine knows it too; it takes its children under them as well.
+    #: Type aliases of the resource. Its children inherit them.
     also_of_type: tuple[str, ...] = ()
 
     @property
     def kind(self) -> str:
-        """StatefulSet, SlotAssignment, …; Provider for a provider."""
+        """Return the last part of the type token, e.g. "StatefulSet", or "Provider" for a provider."""
         return "Provider" if self.type.startswith("pulumi:providers:") else self.type.split(":")[-1]
 
     @property
@@ -43,7 +43,7 @@ class Registered:
 
 
 class Program:
-    """What a program registered, in order, and what it exported."""
+    """The resources that a program registered, in order, and its outputs."""
 
     def __init__(self, resources: list[Registered], outputs: dict[str, Any]) -> None:
         self.resources = resources
@@ -53,26 +53,26 @@ class Program:
         return iter(self.resources)
 
     def __getitem__(self, label: str) -> Registered:
-        found = [resource for resource in self.resources if resource.label == label]
-        assert len(found) == 1, f"{label}: {len(found)} of {[resource.label for resource in self.resources]}"
-        return found[0]
+        matches = [resource for resource in self.resources if resource.label == label]
+        assert len(matches) == 1, f"{label}: {len(matches)} of {[resource.label for resource in self.resources]}"
+        return matches[0]
 
     def of(self, kind: str) -> list[Registered]:
         return [resource for resource in self.resources if resource.kind == kind]
 
     def below(self, label: str) -> set[str]:
-        """Everything that the resource waits for, directly or through another."""
-        found: set[str] = set()
-        left = [label]
-        while left:
-            more = self[left.pop()].depends_on - found
-            found |= more
-            left += more
-        return found
+        """Return the labels of all direct and transitive dependencies of a resource."""
+        dependencies: set[str] = set()
+        pending = [label]
+        while pending:
+            added = self[pending.pop()].depends_on - dependencies
+            dependencies |= added
+            pending += added
+        return dependencies
 
 
 class _Engine(mocks.Mocks):
-    """Gives back what it was given; outputs of our dynamic resources are what a real one may tell."""
+    """Mocks that echo the inputs, and add plausible outputs for this project's dynamic resources."""
 
     def new_resource(self, args: mocks.MockResourceArgs) -> tuple[str, dict[str, Any]]:
         outputs = dict(args.inputs)
@@ -87,9 +87,9 @@ class _Engine(mocks.Mocks):
 
 
 def record(program: Callable[[], dict[str, pulumi.Output[Any]] | None], *, preview: bool = False) -> Program:
-    """Run `program`; what it returns is waited for, and becomes the outputs."""
+    """Run `program` against the mocks. The values that it returns are resolved and become the outputs."""
     requests: list[Any] = []
-    # Outputs belong to the loop that they are made in: each program gets its own.
+    # An `Output` is bound to the event loop that created it, so each program gets a new loop.
     loop = asyncio.new_event_loop()
     asyncio.set_event_loop(loop)
     mocks.set_mocks(_Engine(), project="valkey", stack="dev", preview=preview, organization="acme")
@@ -112,7 +112,7 @@ def record(program: Callable[[], dict[str, pulumi.Output[Any]] | None], *, previ
     finally:
         loop.close()
         asyncio.set_event_loop(asyncio.new_event_loop())
-    # The stack itself is registered once for all programs of a test run.
+    # Omit the stack resource: it is registered only once per test process.
     return Program([_registered(request) for request in requests if request.type != "pulumi:pulumi:Stack"], outputs)
 
 
@@ -124,7 +124,7 @@ def _registered(request: Any) -> Registered:
         inputs={key: _plain(value) for key, value in raw.items()},
         secret=frozenset(key for key, value in raw.items() if isinstance(value, dict) and SECRET in value),
         parent=_label(request.parent),
-        # The engine is told a provider as `<urn>::<id>`.
+        # A provider reference has the form `<urn>::<id>`.
         provider=_label(request.provider.rsplit("::", 1)[0]) if request.provider else "",
         depends_on=frozenset(_label(urn) for urn in request.dependencies),
         ignore_changes=tuple(request.ignoreChanges),
@@ -142,7 +142,7 @@ def _label(urn: str) -> str:
 
 
 def _plain(value: Any) -> Any:
-    """Secrets unwrapped; whole numbers as such (they travel as floats)."""
+    """Unwrap secrets recursively, and convert whole floats to integers, because protobuf sends numbers as floats."""
     if isinstance(value, dict):
         return _plain(value["value"]) if SECRET in value else {key: _plain(part) for key, part in value.items()}
     if isinstance(value, list):

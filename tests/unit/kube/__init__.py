@@ -1,1 +1,1 @@
-"""What speaks with the API server, against an API server in this process."""
+"""Unit tests of `valkeyctl.kube`, against an in-process API server."""

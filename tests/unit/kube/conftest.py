@@ -1,4 +1,4 @@
-"""An API server in this process, and a client of it."""
+"""Fixtures for an in-process API server and a client for it."""
 
 from collections.abc import Iterator
 

@@ -1,7 +1,7 @@
-"""An API server in this process: objects in a dictionary, over real HTTP.
+"""An in-process Kubernetes API server that keeps its objects in a dictionary and serves real HTTP.
 
-Speaks what the product asks for: objects and collections with resourceVersion and uid, merge patches, preconditions,
-label and field selectors, pages, discovery. Faults are played by `fault`.
+It implements what the product uses: objects and collections with resourceVersion and UID, merge patches, preconditions,
+label and field selectors, pagination, watches and discovery.
 """
 
 from __future__ import annotations
@@ -43,11 +43,18 @@ _PATH = re.compile(
 
 
 class FakeApi:
-    """`url` is where it listens; `objects` what it holds, by path; `seen` each request as (method, path).
+    """A fake API server that listens at `url`.
 
-    Evictions succeed unless `budget`, given the Pod's path, says why not; so do changes and dry runs of them, unless
-    `admission`, given the object as it is and as it would be, does.
-    Watches tell what changed after their resourceVersion; one up to `compacted` is gone. Raising `cut` ends them all.
+    Attributes:
+        objects: The stored objects, by path.
+        seen: Each request, as (method, path).
+        fault: Called with the method and path of each request. An int is returned as the error status, a float delays a
+            non-watch request by that many seconds, and None has no effect.
+        finalizers: Paths of objects that only get a `deletionTimestamp` when deleted.
+        budget: Maps a Pod's path to the reason why its eviction is refused, or to "" to allow it.
+        admission: Maps the old and new object to the reason why an update or its dry run is refused, or to "".
+        compacted: Watches that start at or below this resourceVersion get 410 Gone.
+        cut: Increment this to end all open watches.
     """
 
     def __init__(self) -> None:
@@ -98,9 +105,9 @@ class FakeApi:
             def watch(self) -> None:
                 parts = urlsplit(self.path)
                 query = {key: values[0] for key, values in parse_qs(parts.query).items()}
-                played = api.fault(self.command, self.path)
-                if isinstance(played, int):
-                    self.tell(*api._status(played, "played"))
+                injected = api.fault(self.command, self.path)
+                if isinstance(injected, int):
+                    self.tell(*api._status(injected, "played"))
                     return
                 self.send_response(200)
                 self.send_header("Content-Type", "application/json")
@@ -112,9 +119,9 @@ class FakeApi:
                         self.wfile.write(b"%x\r\n%b\r\n" % (len(line), line))
                     self.wfile.write(b"0\r\n\r\n")
 
-            do_GET = do_POST = do_PUT = do_PATCH = do_DELETE = answer  # noqa: N815 - names of the standard library
+            do_GET = do_POST = do_PUT = do_PATCH = do_DELETE = answer  # noqa: N815 - names required by http.server
 
-            def log_message(self, format: str, *args: object) -> None:  # noqa: A002 - its signature
+            def log_message(self, format: str, *args: object) -> None:  # noqa: A002 - inherited signature
                 pass
 
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
@@ -128,7 +135,7 @@ class FakeApi:
 
     @property
     def kubeconfig(self) -> str:
-        """Contents of a kubeconfig for it."""
+        """Return the contents of a kubeconfig for this server."""
         return json.dumps(
             {
                 "current-context": "fake",
@@ -139,7 +146,7 @@ class FakeApi:
         )
 
     def close(self) -> None:
-        """Is gone, its open connections with it. Idempotent."""
+        """Stop the server and shut down its open connections. Idempotent."""
         self._server.shutdown()
         self._server.server_close()
         for connection in self._connections:
@@ -147,7 +154,7 @@ class FakeApi:
                 connection.shutdown(socket.SHUT_RDWR)
 
     def put(self, path: str, body: Object) -> Object:
-        """Puts an object there, as if somebody had written it."""
+        """Store an object directly, as if another client had written it, and return it."""
         with self._lock:
             match = _PATH.match(path)
             assert match is not None, path
@@ -163,31 +170,33 @@ class FakeApi:
 
                 data = {k: base64.b64encode(v.encode()).decode() for k, v in body.pop("stringData").items()}
                 body["data"] = {**(body.get("data") or {}), **data}
-            self._note("MODIFIED" if path in self.objects else "ADDED", path, body)
+            self._record_event("MODIFIED" if path in self.objects else "ADDED", path, body)
             self.objects[path] = body
             return body
 
     def remove(self, path: str) -> None:
-        """Deletes the object there, as if somebody had."""
+        """Delete an object directly, as if another client had deleted it."""
         with self._lock:
             self._version += 1
-            known = self.objects.pop(path)
-            self._note(
-                "DELETED", path, {**known, "metadata": known["metadata"] | {"resourceVersion": str(self._version)}}
+            stored = self.objects.pop(path)
+            self._record_event(
+                "DELETED", path, {**stored, "metadata": stored["metadata"] | {"resourceVersion": str(self._version)}}
             )
 
     def events(self, collection: str, query: dict[str, str]) -> Iterator[Object]:
-        """What a watch of objects in a collection tells, until its time is over."""
+        """Yield the watch events of a collection until the watch times out or `cut` changes."""
         selected = query.get("fieldSelector")
         until = time.monotonic() + int(query["timeoutSeconds"])
         with self._lock:
             cut, after = self.cut, int(query.get("resourceVersion") or 0)
             if not after:
                 after = self._version
-                found = [
-                    o for p, o in self.objects.items() if p.rpartition("/")[0] == collection and _field(o, selected)
+                matches = [
+                    o
+                    for p, o in self.objects.items()
+                    if p.rpartition("/")[0] == collection and _matches_fields(o, selected)
                 ]
-                current: list[Object] = [{"type": "ADDED", "object": one} for one in found]
+                current: list[Object] = [{"type": "ADDED", "object": item} for item in matches]
             elif after <= self.compacted:
                 current = [{"type": "ERROR", "object": self._status(410, "too old resource version", "Expired")[1]}]
             else:
@@ -196,41 +205,45 @@ class FakeApi:
         while time.monotonic() < until and self.cut == cut:
             with self._lock:
                 self._changed.wait(0.05)
-                news = [
+                new_events = [
                     e for version, path, e in self._changes if version > after and path.startswith(f"{collection}/")
                 ]
                 after = self._version
-            yield from (event for event in news if _field(event["object"], selected))
+            yield from (event for event in new_events if _matches_fields(event["object"], selected))
 
     @property
     def now(self) -> int:
-        """The version of what was written last."""
+        """Return the latest resourceVersion."""
         return self._version
 
     def since(self, version: int, path: str) -> list[Object]:
-        """An object as it was after each write since a version."""
+        """Return the state of the object at `path` after each write since resourceVersion `version`."""
         with self._lock:
-            return [event["object"] for at, where, event in self._changes if at > version and where == path]
+            return [
+                event["object"]
+                for changed_at, changed_path, event in self._changes
+                if changed_at > version and changed_path == path
+            ]
 
-    def _note(self, kind: str, path: str, body: Object) -> None:
+    def _record_event(self, kind: str, path: str, body: Object) -> None:
         self._changes.append((self._version, path, {"type": kind, "object": body}))
         self._changed.notify_all()
 
     def serve(self, method: str, target: str, body: Object | None) -> tuple[int, Object]:
-        played = self.fault(method, target)
-        if isinstance(played, float):
-            time.sleep(played)
-        elif played is not None:
-            return self._status(played, "played")
+        injected = self.fault(method, target)
+        if isinstance(injected, float):
+            time.sleep(injected)
+        elif injected is not None:
+            return self._status(injected, "played")
         parts = urlsplit(target)
         query = {key: values[0] for key, values in parse_qs(parts.query).items()}
         with self._lock:
             if method == "POST" and parts.path.endswith("/eviction"):
-                return self._evicted(parts.path.removesuffix("/eviction"), body or {})
-            made = self._made_by_name(method, parts.path, query, body or {})
-            return made or self._discovered(parts.path) or self._verb(method, parts.path, query, body)
+                return self._evict(parts.path.removesuffix("/eviction"), body or {})
+            created = self._create_by_name(method, parts.path, query, body or {})
+            return created or self._discover(parts.path) or self._dispatch(method, parts.path, query, body)
 
-    def _verb(self, method: str, path: str, query: dict[str, str], body: Object | None) -> tuple[int, Object]:
+    def _dispatch(self, method: str, path: str, query: dict[str, str], body: Object | None) -> tuple[int, Object]:
         match = _PATH.match(path)
         if match is None:
             return self._status(404, f"no path {path}")
@@ -245,64 +258,71 @@ class FakeApi:
                 return self._status(409, "exists", "AlreadyExists")
             return 201, self.put(full, body)
         if match["name"] is None:
-            return self._listed(path, query)
-        return self._one(method, path, body, dry="dryRun" in query)
+            return self._list(path, query)
+        return self._serve_object(method, path, body, dry="dryRun" in query)
 
-    def _evicted(self, path: str, body: Object) -> tuple[int, Object]:
+    def _evict(self, path: str, body: Object) -> tuple[int, Object]:
         refusal = self.budget(path)
         if refusal and path in self.objects:
             status = self._status(429, "Cannot evict pod as it would violate the pod's disruption budget.")[1]
             cause = {"reason": "DisruptionBudget", "message": refusal}
             return 429, {**status, "reason": "TooManyRequests", "details": {"causes": [cause]}}
-        return self._one("DELETE", path, body.get("deleteOptions"))
+        return self._serve_object("DELETE", path, body.get("deleteOptions"))
 
-    def _one(self, method: str, path: str, body: Object | None, *, dry: bool = False) -> tuple[int, Object]:
-        known = self.objects.get(path)
-        if known is None:
+    def _serve_object(self, method: str, path: str, body: Object | None, *, dry: bool = False) -> tuple[int, Object]:
+        stored = self.objects.get(path)
+        if stored is None:
             return self._status(404, f"{path} not found", "NotFound")
         if method == "GET":
-            return 200, known
+            return 200, stored
         if method == "DELETE":
-            given = (body or {}).get("preconditions") or {}
-            if given.get("uid", known["metadata"]["uid"]) != known["metadata"]["uid"]:
+            preconditions = (body or {}).get("preconditions") or {}
+            if preconditions.get("uid", stored["metadata"]["uid"]) != stored["metadata"]["uid"]:
                 return self._status(409, "another uid", "Conflict")
             if path in self.finalizers:
-                known["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
+                stored["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
             else:
                 self.remove(path)
-            return 200, known
+            return 200, stored
         assert body is not None
-        wanted = body.get("metadata", {}).get("resourceVersion")
-        if wanted and wanted != known["metadata"]["resourceVersion"]:
+        expected_version = body.get("metadata", {}).get("resourceVersion")
+        if expected_version and expected_version != stored["metadata"]["resourceVersion"]:
             return self._status(409, "the object has been modified", "Conflict")
-        merged = body if method == "PUT" else _merged(known, body)
-        merged["metadata"] = {**merged["metadata"], "uid": known["metadata"]["uid"]}
-        refusal = self.admission(known, merged)
+        merged = body if method == "PUT" else _merged(stored, body)
+        merged["metadata"] = {**merged["metadata"], "uid": stored["metadata"]["uid"]}
+        refusal = self.admission(stored, merged)
         written = merged if dry or refusal else self.put(path, merged)
         return self._status(403, refusal, "Forbidden") if refusal else (200, written)
 
-    def _made_by_name(self, method: str, path: str, query: dict[str, str], body: Object) -> tuple[int, Object] | None:
-        """What comes into being by server-side apply, or, of Leases alone, by a PUT; not one that was deleted."""
+    def _create_by_name(self, method: str, path: str, query: dict[str, str], body: Object) -> tuple[int, Object] | None:
+        """Handle creation by server-side apply, or by PUT for a Lease. Return None for other requests.
+
+        A PUT that carries the UID of a deleted Lease conflicts instead of recreating it.
+        """
         if method == "PATCH" and "fieldManager" in query and path not in self.objects:
             return 201, self.put(path, body)
         if method != "PUT" or "/leases/" not in path:
             return None
         metadata: Object = body["metadata"]
         if path in self.objects:
-            told = "metadata.resourceVersion: must be specified for an update"
-            return None if metadata.get("resourceVersion") else self._status(422, told, "Invalid")
+            message = "metadata.resourceVersion: must be specified for an update"
+            return None if metadata.get("resourceVersion") else self._status(422, message, "Invalid")
         if metadata.get("uid"):
             return self._status(409, "Precondition failed: UID in precondition", "Conflict")
         return 201, self.put(path, body)
 
-    def _listed(self, path: str, query: dict[str, str]) -> tuple[int, Object]:
+    def _list(self, path: str, query: dict[str, str]) -> tuple[int, Object]:
         items = [o for p, o in sorted(self.objects.items()) if p.rpartition("/")[0] == path]
-        items = [o for o in items if _selected(o, query.get("labelSelector")) and _field(o, query.get("fieldSelector"))]
+        items = [
+            o
+            for o in items
+            if _matches_labels(o, query.get("labelSelector")) and _matches_fields(o, query.get("fieldSelector"))
+        ]
         start, limit = int(query.get("continue") or 0), int(query.get("limit") or 0) or len(items)
         more = {"continue": str(start + limit)} if start + limit < len(items) else {}
         return 200, {"metadata": more, "items": items[start : start + limit]}
 
-    def _discovered(self, path: str) -> tuple[int, Object] | None:
+    def _discover(self, path: str) -> tuple[int, Object] | None:
         if path == "/apis":
             versions = [v for v in DISCOVERY if v != "v1"]
             return 200, {"groups": [{"preferredVersion": {"groupVersion": v}} for v in versions]}
@@ -330,7 +350,7 @@ def _merged(known: Any, patch: Any) -> Any:
     return result
 
 
-def _selected(item: Object, selector: str | None) -> bool:
+def _matches_labels(item: Object, selector: str | None) -> bool:
     labels = item["metadata"].get("labels") or {}
     for term in (selector or "").split(","):
         key, has_value, value = term.partition("=")
@@ -339,12 +359,12 @@ def _selected(item: Object, selector: str | None) -> bool:
     return True
 
 
-def _field(item: Object, selector: str | None) -> bool:
+def _matches_fields(item: Object, selector: str | None) -> bool:
     for term in (selector or "").split(","):
         path, has_value, value = term.partition("=")
-        found: Any = item
+        actual: Any = item
         for part in path.split(".") if has_value else []:
-            found = (found or {}).get(part)
-        if has_value and found != value:
+            actual = (actual or {}).get(part)
+        if has_value and actual != value:
             return False
     return True

@@ -1,4 +1,4 @@
-"""Pods and StatefulSets as Kubernetes writes them, for tests."""
+"""Builders for Pods and StatefulSets as the API server returns them."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def workload(shard: int, *, revision: str = "r1", replicas: int = 2) -> Object:
 
 
 def pod(shard: int, ordinal: int = 0, *, revision: str = "r1", **status: Any) -> Object:
-    """A healthy Pod; `status` overrides."""
+    """Return a healthy Pod. `status` overrides fields of its status."""
     return {
         "metadata": {
             "name": f"sessions-s{shard}-{ordinal}",
@@ -57,7 +57,7 @@ def pod(shard: int, ordinal: int = 0, *, revision: str = "r1", **status: Any) ->
 
 
 def let_go(made: Object, changed: Mapping[str, str | None] = {INSTANCE_LABEL: None}) -> Object:
-    """A Pod after somebody has changed labels of it, or taken them away (None): its StatefulSet owns it no more."""
+    """Return the Pod `made` orphaned from its StatefulSet by the label changes in `changed`. None removes a label."""
     labels = {name: value for name, value in (made["metadata"]["labels"] | changed).items() if value is not None}
     return {**made, "metadata": {**made["metadata"], "labels": labels, "ownerReferences": []}}
 
@@ -67,8 +67,8 @@ def waiting(reason: str, message: str = "", **more: Any) -> list[Object]:
 
 
 def unschedulable(shard: int, ordinal: int, message: str) -> Object:
-    made = pod(shard, ordinal)
-    del made["spec"]["nodeName"]
+    manifest = pod(shard, ordinal)
+    del manifest["spec"]["nodeName"]
     condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message}
-    made["status"] = {"phase": "Pending", "conditions": [condition]}
-    return made
+    manifest["status"] = {"phase": "Pending", "conditions": [condition]}
+    return manifest

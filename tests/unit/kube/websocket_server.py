@@ -1,4 +1,4 @@
-"""The API server's end of a port-forward, in this process: a websocket that speaks `v4.channel.k8s.io`."""
+"""An in-process WebSocket server for the API server's side of a port-forward (`v4.channel.k8s.io`)."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ BINARY, CLOSE, PING = 2, 8, 9
 
 
 class Session:
-    """One port-forward as the server sees it."""
+    """The server side of one port-forward connection."""
 
     def __init__(self, connection: socket.socket, path: str, headers: dict[str, str]) -> None:
         self.connection, self.path, self.headers = connection, path, headers
 
     def greet(self, port: int) -> None:
-        """The first frame of each channel: the port."""
+        """Send the initial frame of the data and error channels, which contains the port."""
         for channel in (0, 1):
             self.send(bytes([channel]) + port.to_bytes(2, "little"))
 
@@ -36,18 +36,18 @@ class Session:
         self.connection.sendall(head + payload)
 
     def receive(self) -> tuple[int, bytes]:
-        """One frame: its opcode and its unmasked payload; (CLOSE, b"") at the end."""
-        head = self._exactly(2)
+        """Read one frame, and return its opcode and unmasked payload, or `(CLOSE, b"")` at EOF."""
+        head = self._read_exactly(2)
         if not head:
             return CLOSE, b""
         size = head[1] & 0x7F
         if size >= 126:
-            size = int.from_bytes(self._exactly(2 if size == 126 else 8), "big")
-        mask, payload = self._exactly(4), self._exactly(size)
+            size = int.from_bytes(self._read_exactly(2 if size == 126 else 8), "big")
+        mask, payload = self._read_exactly(4), self._read_exactly(size)
         return head[0] & 0x0F, bytes(byte ^ mask[index % 4] for index, byte in enumerate(payload))
 
     def pump(self, target: socket.socket) -> None:
-        """Carries data both ways until one side ends."""
+        """Relay data between the client and `target` until the client closes the connection."""
 
         def back() -> None:
             with suppress(OSError):
@@ -67,21 +67,21 @@ class Session:
             target.shutdown(socket.SHUT_RDWR)
         thread.join(timeout=5)
 
-    def _exactly(self, size: int) -> bytes:
+    def _read_exactly(self, size: int) -> bytes:
         data = b""
         while len(data) < size:
             try:
-                more = self.connection.recv(size - len(data))
+                chunk = self.connection.recv(size - len(data))
             except OSError:
                 return b""
-            if not more:
+            if not chunk:
                 return b""
-            data += more
+            data += chunk
         return data
 
 
 class ForwardServer:
-    """Listens on loopback; `behave` gets each session after the handshake, or None to refuse with `status`."""
+    """A loopback server that passes each session to `behave`, or rejects the handshake with `status` if it is None."""
 
     def __init__(
         self, behave: Callable[[Session], None] | None, *, status: str = "", tls: ssl.SSLContext | None = None
@@ -105,10 +105,10 @@ class ForwardServer:
                 connection, _ = self._listener.accept()
             except OSError:
                 return
-            threading.Thread(target=self._quietly, args=(connection,), daemon=True).start()
+            threading.Thread(target=self._serve_ignoring_errors, args=(connection,), daemon=True).start()
 
-    def _quietly(self, connection: socket.socket) -> None:
-        with suppress(OSError):  # what a client does to it is the test's to judge
+    def _serve_ignoring_errors(self, connection: socket.socket) -> None:
+        with suppress(OSError):  # the test asserts on the client's behavior
             self._serve(connection)
 
     def _serve(self, connection: socket.socket) -> None:
@@ -116,16 +116,16 @@ class ForwardServer:
             connection = self._tls.wrap_socket(connection, server_side=True)
         request = b""
         while b"\r\n\r\n" not in request:
-            more = connection.recv(4096)
-            if not more:
+            chunk = connection.recv(4096)
+            if not chunk:
                 return
-            request += more
+            request += chunk
         first, *lines = request.decode().split("\r\n")
         headers = {name.lower(): value.strip() for name, _, value in (line.partition(":") for line in lines if line)}
         if self._behave is None:
             body = b'{"message": "no, you may not"}'
-            answer = f"HTTP/1.1 {self._status}\r\nContent-Length: {len(body)}\r\n\r\n".encode() + body
-            connection.sendall(answer)
+            response = f"HTTP/1.1 {self._status}\r\nContent-Length: {len(body)}\r\n\r\n".encode() + body
+            connection.sendall(response)
             connection.close()
             return
         digest = hashlib.sha1(f"{headers['sec-websocket-key']}{GUID}".encode(), usedforsecurity=False).digest()

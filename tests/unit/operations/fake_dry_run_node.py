@@ -14,9 +14,11 @@ Status = Callable[[Object], Object]
 
 @dataclass
 class TrialNode:
-    """Takes part in `fake`: who asks for the Pod of a Job finds one, with the status that `status` makes of its spec.
+    """A hook in `fake` that creates the Pod of a Job when a client first lists it.
 
-    `jobs`: the Jobs that there were, in their order.
+    Attributes:
+        status: Maps the Pod's spec to its status.
+        jobs: The Jobs that got a Pod, in order.
     """
 
     fake: FakeApi
@@ -24,23 +26,23 @@ class TrialNode:
     jobs: list[Object] = field(default_factory=list[Object])
 
     def __post_init__(self) -> None:
-        self.fake.fault = self._hear
+        self.fake.fault = self._on_request
 
-    def _hear(self, method: str, target: str) -> None:
+    def _on_request(self, method: str, target: str) -> None:
         parts = urlsplit(target)
         selector = parse_qs(parts.query).get("labelSelector", [""])[0]
-        _, named, job = selector.partition("batch.kubernetes.io/job-name=")
-        if method != "GET" or parts.path != PODS or not named or f"{PODS}/{job}-abcde" in self.fake.objects:
+        _, has_job_label, job = selector.partition("batch.kubernetes.io/job-name=")
+        if method != "GET" or parts.path != PODS or not has_job_label or f"{PODS}/{job}-abcde" in self.fake.objects:
             return
-        made = self.fake.objects[f"{JOBS}/{job}"]
-        self.jobs.append(made)
-        spec = made["spec"]["template"]["spec"]
+        manifest = self.fake.objects[f"{JOBS}/{job}"]
+        self.jobs.append(manifest)
+        spec = manifest["spec"]["template"]["spec"]
         metadata = {"labels": {"batch.kubernetes.io/job-name": job}}
         self.fake.put(f"{PODS}/{job}-abcde", {"metadata": metadata, "spec": spec, "status": self.status(spec)})
 
 
 def ended(code: int, message: str = "", reason: str = "") -> Object:
-    """The status of a Pod whose one container has ended."""
-    told = {"exitCode": code, "reason": reason or ("Error" if code else "Completed"), "message": message}
-    container = {"name": "trial", "state": {"terminated": told}}
+    """Return the status of a Pod whose only container exited with `code`."""
+    terminated = {"exitCode": code, "reason": reason or ("Error" if code else "Completed"), "message": message}
+    container = {"name": "trial", "state": {"terminated": terminated}}
     return {"phase": "Failed" if code else "Succeeded", "containerStatuses": [container]}

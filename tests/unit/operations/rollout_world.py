@@ -1,4 +1,4 @@
-"""A pure cluster with Pods around its servers: what a roll does to both, and what must not happen on the way."""
+"""A simulated rolling update: the cluster model plus Pod states, with safety checks on every step."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def spec_of(shards: int, replicas: int, **facts: object) -> Spec:
 
 @dataclass
 class Scene:
-    """An instance all of whose Pods are of a former template, at its goal otherwise."""
+    """A cluster in a rolling update. By default, it matches its spec except that all Pods are outdated."""
 
     spec: Spec
     world: World
@@ -34,30 +34,30 @@ class Scene:
         return plan_roll(self.spec, self.world.view(), self.pods, self.terms)
 
     def declare(self, spec: Spec, version: str) -> None:
-        """Other shards and another version at once: new templates, by which new members start."""
+        """Change the shards and the version at once. New members start with the new version."""
         self.world.version = version
         self.world.become(replace(spec, primaries={}, persistent=False))
         self.spec = replace(spec, leaving=self.world.spec.leaving)
         self.pods = {m: PodState(m, outdated=self.world.at(m).version != version) for m in spec.members}
 
     def plan(self) -> Plan:
-        """The data plane's plan as it is while Pods are replaced."""
+        """Return the data plane's plan as it is computed during a rolling update."""
         view, outdated = self.world.view(), any(pod.outdated for pod in self.pods.values())
         return plan(replace(upgraded_first(self.spec, view, outdated=outdated), primaries={}), view)
 
     def heal(self) -> None:
-        """What the data plane's converge does: until its plan has nothing more to do."""
+        """Simulate a reconcile: apply the plan until it has no more steps."""
         for _ in range(MOST_STEPS):
-            what = self.plan()
-            if not isinstance(what, Steps) or not what.actions:
+            next_plan = self.plan()
+            if not isinstance(next_plan, Steps) or not next_plan.actions:
                 break
-            for step in what.actions:
+            for step in next_plan.actions:
                 self.world.take(step)
             self.world.settle()
         self.world.settle()
 
     def take(self, step: Next) -> None:
-        """Carry a step out, as the cluster would, and judge it."""
+        """Apply one rollout step, check that it is safe, and reconcile."""
         if isinstance(step, Replace):
             self.judge(step)
             for member in step.members:
@@ -69,8 +69,8 @@ class Scene:
                 self.world.check()
         elif isinstance(step, MoveRoles):
             wanted = replace(self.spec, primaries=step.primaries)
-            while isinstance(what := plan_roles(wanted, self.world.view()), Steps) and what.actions:
-                for action in what.actions:
+            while isinstance(next_plan := plan_roles(wanted, self.world.view()), Steps) and next_plan.actions:
+                for action in next_plan.actions:
                     self.world.take(action)
                 self.world.settle()
             for shard, ordinal in step.primaries.items():
@@ -79,7 +79,7 @@ class Scene:
         self.heal()
 
     def judge(self, step: Replace) -> None:
-        """Never what serves, never a last copy, never two of the majority, never more shards than allowed."""
+        """Raise `Unsafe` if the step replaces a primary that has replicas, a last copy, or too many Pods at once."""
         running = [member for member in step.members if self.pods[member].runs]
         shards = {member.shard for member in running}
         if len(shards) != len(running) or len(shards) > self.terms.parallel_shards:
@@ -93,7 +93,7 @@ class Scene:
             raise Unsafe("a last copy")
 
     def roll(self) -> list[Next]:
-        """Roll to the end; the steps."""
+        """Run the rolling update to completion, and return its steps."""
         taken: list[Next] = []
         while not isinstance(step := self.next(), Finished):
             taken.append(step)

@@ -1,4 +1,4 @@
-"""A wrong instance in a stack config, and what a person is told about it."""
+"""A test case type for invalid instance configuration and its expected error lines."""
 
 from dataclasses import dataclass
 from typing import Any
@@ -6,7 +6,7 @@ from typing import Any
 
 @dataclass(frozen=True)
 class Bad:
-    """`instance` is the config of the instance `sessions`, whose path stands before each of the `lines`."""
+    """An invalid configuration of the instance `sessions`, and its error `lines` without the instance's path prefix."""
 
     instance: Any
     lines: tuple[str, ...]

@@ -1,9 +1,9 @@
-"""A small world of servers, agents and time, to see what the start guard's verdicts lead to.
+"""A simulated cluster with agents, for testing the consequences of the startup gate's decisions.
 
-Servers gossip, elect by majority, restart and copy as the real ones do, in steps of half a second or more; agents tell
-each other everything at once, and keep their promises. What a dataset holds is a number: how many of the shard's
-writes, in order, are in it. So the greater number is the newer data, which the guard itself can't see: it sees kinds,
-streams and offsets only.
+Servers gossip, hold majority elections, restart and replicate, in time steps of at least 0.5 s. Agents exchange
+`MemberStatus` instantly and honor their guarantees not to start a server. A dataset is modeled as the number of the
+shard's writes that it contains, so a greater number means newer data. The startup gate cannot see that number, only the
+kind of data, the replication ID and the offset.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from valkeyctl.dataplane.slots import EMPTY, equal_layout
 from valkeyctl.dataplane.view import Role
 
 NODE_TIMEOUT_S = 5.0
-VALID_S = 60.0  # a replica whose data is older is not elected: ten node timeouts and a ping period
+VALID_S = 60.0  # a replica with older data is not elected: ten node timeouts plus a ping period
 RESTART_S = 1.0
 END_S = 1000.0
-REST_S = 75.0  # longer than any wait of a replica for another
+REST_S = 75.0  # longer than any replica waits for another
 
 
 @dataclass(frozen=True)
 class Copy:
-    """A dataset: how it can be known, and what is in it."""
+    """A dataset: the metadata that an agent can observe, and the number of writes that it contains."""
 
     data: Data = field(default_factory=Data)
     writes: int = 0
@@ -36,13 +36,21 @@ class Copy:
 
 @dataclass
 class Pod:
-    """A member: its server, its agent and its disk.
+    """A member with its server, agent and disk.
 
-    `table` has for each shard who owns it since which epoch. `mute` is an agent that doesn't tell (and permits
-    nothing), `present` false a Pod that isn't there. `stuck_until` is until when its server dies while it loads.
-    `starting` and `promised_at` are as in `promise.Promise`; `warned` is a start that was told to be a loss.
-    `remembers` are members that were its replicas when it last ran, and aren't any more. `heard_epoch` is the newest
-    epoch that it heard of, also where it doesn't know whose that became: who votes saves it first.
+    Attributes:
+        table: For each shard, the node ID of its owner and the config epoch.
+        present: Whether the Pod exists.
+        mute: Whether the agent is unresponsive. Such an agent also permits no start.
+        stuck_until: The server crashes while loading until this time.
+        asked_at: The time at which the server requested permission to start.
+        starting: Whether the agent has decided to start the server, and so no longer reports it as held.
+        promised_at: The time at which a replica last saw the server as held. The server must not start for `PROMISE_S`
+            after that.
+        warned: Whether the server began serving with a data loss warning.
+        remembers: Members that were its replicas when it last ran, but no longer are.
+        heard_epoch: The highest epoch that it has seen, even if it does not know who won that election. A voter
+            persists the epoch before it votes.
     """
 
     member: Member
@@ -70,28 +78,28 @@ class Pod:
 
     @property
     def tells(self) -> bool:
-        """Whether its agent answers."""
+        """Return whether the agent responds to its peers."""
         return self.present and not self.mute
 
     @property
     def up(self) -> bool:
-        """Whether its server takes part in the cluster."""
+        """Return whether the server is participating in the cluster."""
         return self.present and self.server is Server.UP
 
     @property
     def current_epoch(self) -> int:
-        """The newest epoch that it knows of: nobody is elected with one that a voter has seen before."""
+        """Return the highest known epoch. A voter grants no vote for an epoch that it has already seen."""
         return max(self.heard_epoch, *(epoch for _, epoch in self.table.values()))
 
     @property
     def copy(self) -> Copy:
-        """What it has, or would have if its server started now."""
+        """Return the data in memory if the server is up, and otherwise the data on disk."""
         return self.live if self.server is Server.UP else self.disk
 
 
 @dataclass(frozen=True)
 class Served:
-    """A server began to serve its shard by a verdict of the guard."""
+    """A record of a server that an agent allowed to serve its shard. `best` is the most writes on any known peer."""
 
     at: float
     pod: Member
@@ -102,10 +110,11 @@ class Served:
 
 @dataclass
 class World:
-    """Pods of an instance, and what happened to them.
+    """The Pods of a cluster, and the events recorded during the simulation.
 
-    `forks` are the members that served an old history while an agent told of a newer one, without having warned.
-    `pairs` are those that served, or were let start to serve, the same shard at the same time, without a warning too.
+    Attributes:
+        forks: Members that served a stale history without a warning while some agent reported a newer one.
+        pairs: Members that served, or were allowed to start serving, the same shard at once without a warning.
     """
 
     pods: dict[Member, Pod]
@@ -124,35 +133,35 @@ class World:
         self.former: dict[str, Member] = {}
 
     def owner(self, shard: int) -> Pod | None:
-        """Who serves a shard: a server that owns it as everyone that runs agrees."""
+        """Return the running primary that owns `shard` at the highest epoch known to running nodes, if any."""
         newest = max((pod.table[shard] for pod in self.pods.values() if pod.up), key=lambda at: at[1], default=None)
         pod = self.by_id.get(newest[0]) if newest else None
         return pod if pod is not None and pod.up and not pod.primary_id else None
 
     def play(self, end_s: float = END_S) -> None:
-        """Let time go on until nothing happens any more. Where nothing changes for long, time goes in longer steps."""
+        """Run until the cluster is stable or `end_s` is reached. Time steps grow while nothing changes."""
         pause_s, before, since = 0.5, None, 0.0
         while self.now < end_s:
             self._step()
-            seen = self._picture()
-            if seen != before:
-                pause_s, before, since = 0.5, seen, self.now
+            snapshot = self._snapshot()
+            if snapshot != before:
+                pause_s, before, since = 0.5, snapshot, self.now
             else:
                 pause_s = min(2 * pause_s, 5.0)
-                if self._is_at_rest() and (self.is_whole or self.now - since > REST_S):
+                if self._is_idle() and (self.is_whole or self.now - since > REST_S):
                     return
             self.now += pause_s
 
     @property
     def is_whole(self) -> bool:
-        """Whether every shard is served."""
+        """Return whether every shard has a running owner."""
         return all(self.owner(shard) is not None for shard in range(len(self.layout)))
 
-    def _is_at_rest(self) -> bool:
+    def _is_idle(self) -> bool:
         waiting = any(pod.present and pod.server is not Server.UP and not pod.mute for pod in self.pods.values())
         return not waiting and not self.arrivals
 
-    def _picture(self) -> object:
+    def _snapshot(self) -> object:
         return [
             (
                 pod.server,
@@ -173,42 +182,42 @@ class World:
             pod.asked_at = self.now if pod.server is Server.DOWN else None
         for pod in self.pods.values():
             if pod.present and pod.server is Server.LOADING and self.now >= pod.up_at:
-                self._come_up(pod)
+                self._finish_loading(pod)
         self._gossip()
-        self._note_forks()
+        self._record_forks()
         self._replicate()
         self._elect()
-        asking = [pod for pod in self.pods.values() if pod.tells and self._asks(pod)]
-        if asking:
-            tales = {pod.member: self._tale(pod) for pod in self.pods.values() if pod.tells}
-            for pod in asking:
-                self._promise(tales[pod.member], tales)
-            for pod in asking:
-                told = {other: heard for other, heard in tales.items() if other != pod.member}
-                self._agent(pod, tales[pod.member], told)
-            self._note_pairs()
+        deciding = [pod for pod in self.pods.values() if pod.tells and self._needs_decision(pod)]
+        if deciding:
+            statuses = {pod.member: self._member_status(pod) for pod in self.pods.values() if pod.tells}
+            for pod in deciding:
+                self._promise(statuses[pod.member], statuses)
+            for pod in deciding:
+                peer_statuses = {other: status for other, status in statuses.items() if other != pod.member}
+                self._agent(pod, statuses[pod.member], peer_statuses)
+            self._record_pairs()
             self._gossip()
             self._replicate()
 
-    def _asks(self, pod: Pod) -> bool:
-        """Whether an agent has anything to decide: a start that is asked for, or a primary that doesn't run."""
+    def _needs_decision(self, pod: Pod) -> bool:
+        """Return whether the agent has a decision to make: a start was requested, or its primary is down."""
         if pod.server is Server.DOWN:
             return pod.asked_at is not None and self.now >= pod.asked_at
         primary = self.by_id.get(pod.primary_id)
         return pod.up and pod.primary_id != "" and (primary is None or not primary.up)
 
-    def _come_up(self, pod: Pod) -> None:
+    def _finish_loading(self, pod: Pod) -> None:
         if self.now < pod.stuck_until:
             pod.server, pod.asked_at = Server.DOWN, self.now + RESTART_S
             return
         pod.server, pod.live, pod.linked_at = Server.UP, pod.disk, None
         if not pod.primary_id and pod.table[pod.member.shard][0] == pod.node_id:
-            # A new run has a stream of its own. It goes on counting where a snapshot ended; a log doesn't tell.
+            # A restarted primary has a new replication ID. An RDB preserves the offset; an AOF does not.
             self.runs += 1
             pod.live = Copy(Data(Kind.LIVE, f"run {self.runs}", pod.disk.data.offset or 0), pod.disk.writes)
 
     def _gossip(self) -> None:
-        """Everyone that runs takes the newest epoch and each shard's newest owner; who lost its shard follows that."""
+        """Spread the highest epoch and the newest owners to running nodes. Shard members follow their new owner."""
         running = [pod for pod in self.pods.values() if pod.up]
         heard_epoch = max((pod.current_epoch for pod in running), default=0)
         for pod in running:
@@ -234,7 +243,7 @@ class World:
                 pod.primary_down_at = self.now
 
     def _elect(self) -> None:
-        """The servers' own election: after the node timeout, by a majority, among replicas whose data is young."""
+        """Run Valkey's own failover: after the node timeout, a majority elects a replica with recent data."""
         for shard in range(len(self.layout)):
             candidates = [
                 pod
@@ -261,17 +270,17 @@ class World:
         self.promoted.append((self.now, pod.member, how))
 
     def _promise(self, asker: MemberStatus, tales: Mapping[Member, MemberStatus]) -> None:
-        """An agent that asks is told by its primary's that this one is held, and may act on it."""
-        for member, tale in tales.items():
-            if tale.held and asker.running and follows(asker, tale.node_id):
+        """Record that the replica `asker` saw its primary as held, and may act on that."""
+        for member, status in tales.items():
+            if status.held and asker.running and follows(asker, status.node_id):
                 self.pods[member].promised_at = self.now
 
     def _is_superseded(self, pod: Pod) -> bool:
-        """Whether a server that runs will tell this one, once it runs too, that its shard is another's by now."""
+        """Return whether a running node knows a newer owner of the shard, and so will demote this server."""
         shard = pod.member.shard
         return any(other.up and other.table[shard][1] > pod.table[shard][1] for other in self.pods.values())
 
-    def _note_forks(self) -> None:
+    def _record_forks(self) -> None:
         for pod in self.pods.values():
             shard = pod.member.shard
             if pod.warned or not (pod.up and self._may_serve(pod)):
@@ -280,12 +289,12 @@ class World:
                 self.forks.append((self.now, pod.member))
 
     def _may_serve(self, pod: Pod) -> bool:
-        """Whether a server that runs takes itself for its shard's primary, and nobody that runs tells it better."""
+        """Return whether the server is loading or up, considers itself the owner, and is not superseded."""
         runs = pod.present and pod.server is not Server.DOWN
         owns = not pod.primary_id and pod.table[pod.member.shard][0] == pod.node_id
         return runs and owns and not self._is_superseded(pod)
 
-    def _note_pairs(self) -> None:
+    def _record_pairs(self) -> None:
         first: dict[int, Member] = {}
         for pod in self.pods.values():
             if self._may_serve(pod):
@@ -302,7 +311,7 @@ class World:
                 if self.now - pod.promised_at <= PROMISE_S:
                     return
                 if me.role is Role.PRIMARY and me.slots and not self._is_superseded(pod):
-                    self._note_serving(pod, warned=verdict.warning)
+                    self._record_serving(pod, warned=verdict.warning)
                     pod.warned = verdict.warning
                 pod.server, pod.asked_at, pod.up_at = Server.LOADING, None, self.now + 0.5
                 pod.starting = False
@@ -310,9 +319,9 @@ class World:
                 assert isinstance(verdict, Hold)
                 assert self.now - pod.asked_at < verdict.until_s
         else:
-            self._maybe_stand_in(pod, me, told)
+            self._maybe_take_over(pod, me, told)
 
-    def _maybe_stand_in(self, pod: Pod, me: MemberStatus, told: Mapping[Member, MemberStatus]) -> None:
+    def _maybe_take_over(self, pod: Pod, me: MemberStatus, told: Mapping[Member, MemberStatus]) -> None:
         if pod.heard_down_at is None:
             pod.heard_down_at = self.now
         forced_s = None if pod.forced_at is None else self.now - pod.forced_at
@@ -321,20 +330,20 @@ class World:
             return
         if verdict.how is How.FORCE:
             pod.forced_at = self.now
-            if not self._majority() or self._is_superseded(pod):  # nobody votes for an old claim
+            if not self._majority() or self._is_superseded(pod):  # a stale claim gets no votes
                 return
-        self._note_serving(pod, warned=verdict.warning)
+        self._record_serving(pod, warned=verdict.warning)
         pod.warned = verdict.warning
         self._promote(pod, verdict.how)
 
-    def _note_serving(self, pod: Pod, *, warned: bool) -> None:
-        mates = [mate for mate in self.pods.values() if mate.tells and mate.member.shard == pod.member.shard]
-        best = max(mate.copy.writes for mate in mates)
+    def _record_serving(self, pod: Pod, *, warned: bool) -> None:
+        peers = [peer for peer in self.pods.values() if peer.tells and peer.member.shard == pod.member.shard]
+        best = max(peer.copy.writes for peer in peers)
         self.served.append(Served(self.now, pod.member, pod.copy.writes, best, warned))
         if warned:
             self.warned.add(pod.member.shard)
 
-    def _tale(self, pod: Pod) -> MemberStatus:
+    def _member_status(self, pod: Pod) -> MemberStatus:
         shard = pod.member.shard
         primary = not pod.primary_id
         owns = primary and pod.table[shard][0] == pod.node_id
@@ -359,13 +368,16 @@ class World:
         )
 
     def _followers(self, pod: Pod) -> Iterable[Follower]:
-        """Node tables know the replicas of a shard as they were last seen; here, as they are, but for `remembers`."""
+        """Yield the other current replicas of the shard, plus those in `remembers` while the server is not up.
+
+        Real node tables list the replicas as last seen; `remembers` is the only staleness modeled here.
+        """
         shard_id = pod.primary_id or pod.node_id
-        for mate in self.pods.values():
-            remembered = pod.server is not Server.UP and mate.member in pod.remembers
-            follows_too = mate.member.shard == pod.member.shard and (mate.primary_id == shard_id or remembered)
-            if mate is not pod and follows_too:
-                yield Follower(mate.node_id, mate.member, shard_id)
+        for peer in self.pods.values():
+            remembered = pod.server is not Server.UP and peer.member in pod.remembers
+            follows_too = peer.member.shard == pod.member.shard and (peer.primary_id == shard_id or remembered)
+            if peer is not pod and follows_too:
+                yield Follower(peer.node_id, peer.member, shard_id)
 
     def _member(self, node_id: str) -> Member | None:
         pod = self.by_id.get(node_id)

@@ -1,4 +1,4 @@
-"""Tales of a dataset's members."""
+"""`ReplicationMemberStatus` builders for the members of a replication group."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ STREAM = "a" * 40
 
 
 def down(member: Member = ME, data: Data | None = None) -> ReplicationMemberStatus:
-    """One whose server is down and held."""
+    """Return the status of a member whose server is down and held at the startup gate."""
     return ReplicationMemberStatus(member, held=True, data=data or Data())
 
 
@@ -24,7 +24,7 @@ def replica(
     upstream: Member | None = ME,
     linked: bool = False,
 ) -> ReplicationMemberStatus:
-    """One that runs, and has followed the primary."""
+    """Return the status of a running replica that has data from the primary."""
     data = Data(Kind.LIVE, STREAM, offset)
     return ReplicationMemberStatus(
         member, Server.UP, upstream=upstream, linked=linked, synced=synced, data=data, candidate=True
@@ -32,12 +32,12 @@ def replica(
 
 
 def empty(member: Member) -> ReplicationMemberStatus:
-    """One that runs, follows nobody, and has nothing."""
+    """Return the status of a running member with no data and no primary."""
     return ReplicationMemberStatus(member, Server.UP)
 
 
 def primary(member: Member) -> ReplicationMemberStatus:
-    """One that is the primary."""
+    """Return the status of the running primary."""
     return ReplicationMemberStatus(
         member, Server.UP, role=Role.PRIMARY, data=Data(Kind.LIVE, STREAM, 2000), established=True
     )

@@ -1,4 +1,4 @@
-"""Views to plan on: a formed cluster, with single facts changed."""
+"""Helpers that derive planner inputs from the `View` of a healthy cluster by changing single fields."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ DOWN = ReplicaLink(up=False, syncing=False, was_up=True)
 
 
 def formed(spec: Spec = SPEC, *, keys: bool = True, version: str = "9.1.2") -> World:
-    """A world at its goal, with something written to every shard."""
+    """Return a model that matches its spec. With `keys`, every shard holds a key."""
     world = World(spec, version)
-    while isinstance(what := plan(spec, world.view()), Steps):
-        for step in what.actions:
+    while isinstance(next_plan := plan(spec, world.view()), Steps):
+        for step in next_plan.actions:
             world.take(step)
         world.settle()
     for member in spec.members if keys else ():
@@ -32,45 +32,45 @@ def formed(spec: Spec = SPEC, *, keys: bool = True, version: str = "9.1.2") -> W
 
 
 def change(view: View, member: Member, **facts: object) -> View:
-    """The same view with some facts of one member changed."""
+    """Return `view` with fields of one member replaced."""
     node = view.nodes[member]
     return View({**view.outcomes, member: replace(node, **facts)})  # type: ignore[arg-type]
 
 
 def change_all(view: View, **facts: object) -> View:
-    """The same view with some facts changed at every member that answered."""
+    """Return `view` with fields of every reachable member replaced."""
     for member in view.nodes:
         view = change(view, member, **facts)
     return view
 
 
 def change_peers(view: View, about: str, at: Iterable[Member], fact: Callable[[Peer], Peer | None]) -> View:
-    """The same view in which these members see one node otherwise, or not at all."""
+    """Return `view` with `fact` applied to the entry of node `about` on the members `at`. None removes the entry."""
     for member in at:
         peers = dict(view.nodes[member].peers)
         if about in peers:
-            seen = fact(peers.pop(about))
-            peers |= {about: seen} if seen is not None else {}
+            changed = fact(peers.pop(about))
+            peers |= {about: changed} if changed is not None else {}
         view = change(view, member, peers=peers)
     return view
 
 
 def add_peer(view: View, peer: Peer, at: Iterable[Member]) -> View:
-    """The same view in which these members know one node more."""
+    """Return `view` with `peer` added to the node tables of the members `at`."""
     for member in at:
         view = change(view, member, peers={**view.nodes[member].peers, peer.node_id: peer})
     return view
 
 
 def absent(view: View, *members: Member, for_s: float = 60.0) -> View:
-    """The same view without the Pods of these members."""
+    """Return `view` with the Pods of `members` absent."""
     return View({**view.outcomes, **{member: Absent(member, for_s) for member in members}})
 
 
 def unreachable(
     view: View, member: Member, why: Why = Why.NO_ANSWER, *, node_id: str = "", for_s: float = 60.0
 ) -> View:
-    """The same view in which a member didn't answer."""
+    """Return `view` with `member` unreachable."""
     outcome = view.outcomes[member]
     assert isinstance(outcome, NodeView)
     detail = f"{outcome.endpoint.pod}: {why.value}"
@@ -78,34 +78,34 @@ def unreachable(
 
 
 def stranger(number: int, **facts: object) -> Peer:
-    """A node that isn't a member's, as members see it."""
-    known = formed(Spec("u", 1, 0, planned_layout(1)), keys=False)
-    node = known.at(Member(0, 0))
-    peer = known._peer(node)
+    """Return a node table entry for a foreign node, i.e. one that belongs to no member."""
+    other_cluster = formed(Spec("u", 1, 0, planned_layout(1)), keys=False)
+    node = other_cluster.at(Member(0, 0))
+    peer = other_cluster._peer(node)
     return replace(peer, node_id=f"{number + 0xFF00:040x}", address=f"10.9.9.{number % 250}", **facts)  # type: ignore[arg-type]
 
 
 def actions(spec: Spec, view: View) -> tuple[Action, ...]:
-    """What the plan does."""
-    what = plan(spec, view)
-    return what.actions if isinstance(what, Steps) else ()
+    """Return the steps of the plan, if it has any."""
+    next_plan = plan(spec, view)
+    return next_plan.actions if isinstance(next_plan, Steps) else ()
 
 
 def waits(spec: Spec, view: View) -> str:
-    """What the plan waits for, in one text."""
-    what = plan(spec, view)
-    assert isinstance(what, Steps), what
-    assert not what.actions, what.describe()
-    return "; ".join(what.describe())
+    """Assert that the plan only waits, and return its reasons as one string."""
+    next_plan = plan(spec, view)
+    assert isinstance(next_plan, Steps), next_plan
+    assert not next_plan.actions, next_plan.describe()
+    return "; ".join(next_plan.describe())
 
 
 def blocked(spec: Spec, view: View) -> Blocked:
-    """The plan, which is blocked."""
-    what = plan(spec, view)
-    assert isinstance(what, Blocked), what
-    return what
+    """Assert that the plan is blocked, and return it."""
+    next_plan = plan(spec, view)
+    assert isinstance(next_plan, Blocked), next_plan
+    return next_plan
 
 
 def endpoint(member: Member, address: str) -> Endpoint:
-    """Where a member's server is."""
+    """Return the endpoint of `member` at `address`."""
     return Endpoint(member, f"t-{member}", f"t-{member}.headless.test.svc", address)

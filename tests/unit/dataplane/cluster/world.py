@@ -1,8 +1,7 @@
-"""A small pure model of a cluster: it shows views to the planner and carries out steps as servers would.
+"""An in-memory model of a Valkey cluster. It produces views for the planner and applies its steps.
 
-Time is in `settle`: gossip has spread, replicas have copied, elections are over. Between two settlements nothing moves
-by itself, so a test decides how much the planner sees of it. Whatever would lose data, or break a promise of the
-planner, raises Unsafe.
+Gossip, replication and elections advance only in `settle`, so a test controls which intermediate states the planner
+observes. A step that would lose data or violate an invariant of the planner raises `Unsafe`.
 """
 
 from __future__ import annotations
@@ -19,23 +18,31 @@ from valkeyctl.dataplane.steps import Action
 from valkeyctl.dataplane.view import Absent, Job, JobState, NodeView, Outcome, Peer, ReplicaLink, Role, View
 
 
-class Unsafe(AssertionError):  # noqa: N818  (what the step is)
-    """A step broke a promise: it would lose data, or a server would refuse it."""
+class Unsafe(AssertionError):  # noqa: N818  (describes the step)
+    """A step would lose data, violate an invariant, or be rejected by a server."""
 
 
 Item = tuple[int, str]
-"""What was written: its slot, and a name."""
+"""A written key: its slot and a unique name."""
 PHASES = 6
-"""How far sending keys may get: the taker's end open, the giver's, some keys sent, all, the taker owns, the giver knows
-it.
+"""The number of phases of a key-by-key slot migration.
+
+In order: the target is IMPORTING, the source is MIGRATING, some keys are sent, all keys are sent, the target owns the
+slots, and the source knows that.
 """
 
 
 @dataclass
 class Node:
-    """A server. `data` names what it holds, each with its slot; `known` is what it believes of others; `banned` whom it
-    was told to forget a moment ago. `migrating` and `importing` are its open slots, `jobs` the moves that it does by
-    itself.
+    """A simulated cluster node.
+
+    Attributes:
+        data: The keys that it holds.
+        migrating: Its MIGRATING slots, with the node ID of the target.
+        importing: Its IMPORTING slots, with the node ID of the source.
+        jobs: Its atomic slot migrations.
+        known: Its node table, by node ID.
+        banned: Node IDs that it has banned after `CLUSTER FORGET`.
     """
 
     member: Member
@@ -57,7 +64,7 @@ class Node:
 
 
 class World:
-    """All servers that there are or were, and the data that must not be lost. `version`: of those that start now."""
+    """All current and former nodes, and the keys that must not be lost. New nodes start with `version`."""
 
     def __init__(self, spec: Spec, version: str = "9.1.2") -> None:
         self.spec = spec
@@ -69,19 +76,19 @@ class World:
         self.phases: Callable[[], int] = lambda: PHASES
         self.fails: Callable[[], bool] = lambda: False
         self._ids = itertools.count(1)
-        self._back = False
+        self._banned_return = False
         self.new_run()
         for member in spec.members:
             self.fresh(member)
 
     def new_run(self) -> None:
-        """Whoever plans from now on has seen nothing of what was before."""
+        """Simulate a new reconcile run that has no memory of earlier observations."""
         self.freshness = NewNodeTracker(0)
 
-    # --- what the environment does -----------------------------------------------------------------------------------
+    # --- External events ----------------------------------------------------------------------------------------------
 
     def fresh(self, member: Member, version: str = "") -> Node:
-        """Put an empty server in a member's place; the one that was there is gone, and what it alone held is lost."""
+        """Replace the node of `member` with an empty one. Keys that only the old node held are lost."""
         self.remove(member)
         number = next(self._ids)
         address = f"10.0.{number // 250}.{number % 250 + 1}"
@@ -91,69 +98,69 @@ class World:
         return node
 
     def remove(self, member: Member) -> None:
-        """Take a member's server away for good."""
+        """Remove the node of `member` permanently."""
         gone = self.here.pop(member, None)
         if gone is not None:
             self.nodes[gone].alive = False
             self.data &= self._held()
 
     def write(self, member: Member) -> None:
-        """Write something to a primary that serves slots."""
+        """Write one key to `member` if it is a primary with slots."""
         node = self.at(member)
         if node.role is Role.PRIMARY and node.slots:
             number = next(self._ids)
             slots = list(node.slots.ranges)
             first, last = slots[number % len(slots)]
             item = (first + number * 7919 % (last - first + 1), f"written to {member} #{number}")
-            # A key that isn't here while its slot is given away is written by the taker.
-            taker = self.nodes.get(node.migrating.get(item[0], ""))
-            (taker if taker is not None and taker.alive else node).data |= {item}
+            # A new key in a migrating slot is redirected to the target.
+            target = self.nodes.get(node.migrating.get(item[0], ""))
+            (target if target is not None and target.alive else node).data |= {item}
             self.data.add(item)
 
     def ban_an_empty_one(self) -> None:
-        """By hand: the first server tells the others to forget one that has nothing, as long as it is told to."""
-        teller, *others = (self.at(member) for member in sorted(self.here))
+        """Simulate a manual `CLUSTER FORGET` on the first node, of a node with no slots and no role in replication."""
+        first_node, *others = (self.at(member) for member in sorted(self.here))
         for node in others:
             busy = node.slots or node.importing or node.primary_id or any(n.primary_id == node.node_id for n in others)
-            taking = any(job.other_id == node.node_id and job.state is JobState.RUNNING for job in self._jobs())
-            if not busy and not taking and node.node_id in teller.known:
-                del teller.known[node.node_id]
-                teller.banned.add(node.node_id)
+            is_target = any(job.other_id == node.node_id and job.state is JobState.RUNNING for job in self._jobs())
+            if not busy and not is_target and node.node_id in first_node.known:
+                del first_node.known[node.node_id]
+                first_node.banned.add(node.node_id)
                 return
 
     def become(self, spec: Spec) -> None:
-        """Another declaration: new members have their servers, those that aren't declared any more are leaving."""
+        """Change the spec. New members get empty nodes, and surplus members are marked as leaving."""
         for member in spec.members:
             if member not in self.here:
                 self.fresh(member)
         self.spec = replace(spec, leaving=tuple(sorted(set(self.here) - set(spec.members))))
 
     def delete_the_left(self) -> None:
-        """What has left goes: its Pods are deleted."""
+        """Delete the Pods of the leaving members. Raises `Unsafe` if one has not left the cluster yet."""
         for member in self.spec.leaving:
             _ensure(not self.at(member).slots and not self.at(member).known, "only who has left is deleted")
             self.remove(member)
         self.spec = replace(self.spec, leaving=())
 
     def at(self, member: Member) -> Node:
-        """The server in a member's place."""
+        """Return the current node of `member`."""
         return self.nodes[self.here[member]]
 
     def primary_of(self, shard: int) -> Member:
-        """The member that owns slots of a shard, the one with most data if there are several."""
+        """Return the member of `shard` that owns slots; if several do, the one with the most keys."""
         owners = [node for node in self._alive() if node.member.shard == shard and node.slots]
         return max(owners, key=lambda node: len(node.data)).member
 
-    # --- what the planner sees ---------------------------------------------------------------------------------------
+    # --- Observation --------------------------------------------------------------------------------------------------
 
     def view(self, *, for_s: float = 60.0) -> View:
-        """An observation; members without a server have been absent for `for_s`."""
+        """Return the observed state. Members without a node have been absent for `for_s` seconds."""
         outcomes: dict[Member, Outcome] = {}
         for member in self.spec.everybody:
-            outcomes[member] = self._seen(self.at(member)) if member in self.here else Absent(member, for_s)
+            outcomes[member] = self._observe(self.at(member)) if member in self.here else Absent(member, for_s)
         return View(self.freshness.mark(outcomes))
 
-    def _seen(self, node: Node) -> NodeView:
+    def _observe(self, node: Node) -> NodeView:
         replica = node.role is Role.REPLICA
         peers = dict(node.known)
         opened = {slot for one in self._alive() for slot in (*one.migrating, *one.importing)}
@@ -187,14 +194,14 @@ class World:
         return covered
 
     def endpoint(self, node: Node) -> Endpoint:
-        """Where a server is."""
+        """Return the endpoint of `node`."""
         pod = pod_name(self.spec.instance, node.member)
         return Endpoint(node.member, pod, f"{pod}.headless.test.svc", node.address)
 
-    # --- what steps do -----------------------------------------------------------------------------------------------
+    # --- Steps --------------------------------------------------------------------------------------------------------
 
-    def take(self, step: Action) -> None:  # noqa: C901, PLR0912  (one case a step)
-        """Carry out a step as a server would, which also means to refuse what it would refuse."""
+    def take(self, step: Action) -> None:  # noqa: C901, PLR0912  (one case per step type)
+        """Apply a step as a server would. Raises `Unsafe` if the step is unsafe or a server would reject it."""
         node = self.at(step.member)
         match step:
             case steps.SetEpoch(epoch=epoch):
@@ -221,11 +228,11 @@ class World:
             case steps.TakeOver():
                 self._take_over(node)
             case steps.Switchover(primary=primary):
-                self._take_role(node, self.at(primary))
+                self._switch_over(node, self.at(primary))
             case steps.MigrateSlots(to_id=to_id, slots=slots):
-                self._begin(node, self.nodes[to_id], slots)
+                self._start_migration(node, self.nodes[to_id], slots)
             case steps.MoveKeys():
-                self._send(node, step)
+                self._move_keys(node, step)
             case steps.CloseSlot(slot=slot):
                 strays = [n for n in self._alive() if n.role is Role.PRIMARY and slot not in n.slots]
                 stray = any(item[0] == slot for n in strays for item in n.data)
@@ -233,12 +240,12 @@ class World:
                 node.migrating.pop(slot, None)
                 node.importing.pop(slot, None)
             case steps.Leave():
-                # A replica may have a copy of what its primary has given away; a primary has nothing.
+                # A replica may still hold copies of keys that its primary migrated away. A primary must be empty.
                 copied = node.role is Role.REPLICA and node.data <= self._held(without=node)
                 _ensure(not node.slots and (not node.data or copied), "only an empty node leaves")
-                knowing = [n for n in self._alive() if node.node_id in n.known and n.member not in self.spec.leaving]
-                _ensure(not any(n.known[node.node_id].slots for n in knowing), "nobody sends clients to who leaves")
-                _ensure(not any(n.primary_id == node.node_id for n in knowing), "nobody follows who leaves")
+                peers = [n for n in self._alive() if node.node_id in n.known and n.member not in self.spec.leaving]
+                _ensure(not any(n.known[node.node_id].slots for n in peers), "nobody sends clients to who leaves")
+                _ensure(not any(n.primary_id == node.node_id for n in peers), "nobody follows who leaves")
                 self.fresh(node.member, node.version)
             case steps.ResetNode() | steps.LeaveForeignCluster():
                 _ensure(not node.slots and not node.data, "only an empty node starts anew")
@@ -252,9 +259,9 @@ class World:
             _ensure(not other.alive or other is node or not other.slots.bits & slots.bits, "one owner a slot")
         busy = any(peer.slots.bits & slots.bits for peer in node.known.values())
         _ensure(not busy and not node.slots.bits & slots.bits, "the server calls a slot busy that it believes owned")
-        for heir in self._alive():
-            former = self.nodes.get(heir.primary_id)
-            waits = former is not None and not former.alive and former.slots.bits & slots.bits and heir.data
+        for replica in self._alive():
+            former = self.nodes.get(replica.primary_id)
+            waits = former is not None and not former.alive and former.slots.bits & slots.bits and replica.data
             _ensure(not waits, "slots aren't given away while somebody can take over")
         node.slots |= slots
         if raise_epoch:
@@ -262,10 +269,10 @@ class World:
 
     def _meet(self, one: Node, other: Node) -> None:
         clash = one.slots.bits & other.slots.bits
-        strangers = one.node_id not in other.known and other.node_id not in one.known
-        _ensure(not (clash and strangers and one.data and other.data), "who both have data for a slot never meet")
-        self._hear(one, other)
-        self._hear(other, one)
+        unacquainted = one.node_id not in other.known and other.node_id not in one.known
+        _ensure(not (clash and unacquainted and one.data and other.data), "who both have data for a slot never meet")
+        self._receive_gossip(one, other)
+        self._receive_gossip(other, one)
 
     def _replicate(self, node: Node, primary_id: str) -> None:
         target = node.known.get(primary_id)
@@ -280,20 +287,23 @@ class World:
         _ensure(node.primary_id != node_id, "a server doesn't forget its primary")
         gone = self.nodes[node_id]
         _ensure(not gone.alive, "nobody forgets a node that lives")
-        for heir in self._alive():
+        for replica in self._alive():
             owner_elsewhere = not gone.slots.bits & ~self._owned().bits
-            awaits = heir.primary_id == node_id and heir.data and not owner_elsewhere
+            awaits = replica.primary_id == node_id and replica.data and not owner_elsewhere
             _ensure(not awaits, "no forgetting while a replica awaits promotion")
         node.known.pop(node_id, None)
         node.banned.add(node_id)
 
-    # --- what servers do by themselves -------------------------------------------------------------------------------
+    # --- Background activity of the servers ---------------------------------------------------------------------------
 
     def settle(self) -> None:
-        """Let gossip, elections, demotions and copies come to their end; whom some ban comes and goes."""
-        self._back = not self._back
-        if self._back:
-            self._come_back()
+        """Run migrations, gossip, elections and replication to completion.
+
+        Banned nodes alternate between calls: one call reintroduces them, and the next makes all nodes forget them.
+        """
+        self._banned_return = not self._banned_return
+        if self._banned_return:
+            self._reintroduce_banned()
         for node in self._alive():
             self._end_jobs(node, JobState.FAILED if self.fails() else JobState.DONE)
         before = None
@@ -304,19 +314,19 @@ class World:
                 former = self.nodes.get(node.primary_id)
                 if node.role is Role.REPLICA and former is not None and not former.alive and node.data:
                     self._elect(node)
-            self._copy()
-        if not self._back:
-            self._forget_the_banned()
+            self._sync_replicas()
+        if not self._banned_return:
+            self._spread_bans()
 
-    def _come_back(self) -> None:
-        """A node introduces itself to whom it knows and who doesn't know it, banned or not."""
+    def _reintroduce_banned(self) -> None:
+        """Reintroduce each banned node to the nodes that banned it, if it still knows them."""
         for node in self._alive():
             for other in self._alive():
                 if other.node_id in node.known and node.node_id in other.banned:
-                    self._hear(other, node)
+                    self._receive_gossip(other, node)
 
-    def _forget_the_banned(self) -> None:
-        """Pings have all others forget whom one bans, with the slots that they believe to be its."""
+    def _spread_bans(self) -> None:
+        """Spread bans by gossip: every node forgets the banned nodes and their slots."""
         banned = frozenset[str]().union(*(node.banned for node in self._alive()))
         for node in self._alive():
             for node_id in banned & node.known.keys():
@@ -338,43 +348,43 @@ class World:
                     continue
                 for third in [i for i in other.known if i in alive and i != node.node_id and i not in node.banned]:
                     if third not in node.known:
-                        self._hear(node, alive[third])
-                        self._hear(alive[third], node)
+                        self._receive_gossip(node, alive[third])
+                        self._receive_gossip(alive[third], node)
                 if node.node_id in other.banned and node.node_id not in other.known:
-                    continue  # What a node tells that it has forgotten it doesn't listen to.
-                self._hear(node, other)
-                self._hear(other, node)
+                    continue  # A node ignores messages from a node that it has forgotten.
+                self._receive_gossip(node, other)
+                self._receive_gossip(other, node)
 
-    def _hear(self, node: Node, other: Node) -> None:
-        """`node` hears from `other`; of what both claim, the newer epoch has it."""
+    def _receive_gossip(self, node: Node, other: Node) -> None:
+        """Deliver a gossip message from `other` to `node`. The higher epoch wins slots that both claim."""
         if node is other:
             return
         if node.slots and other.slots and node.epoch == other.epoch and node.node_id < other.node_id:
-            node.epoch = 1 + max(one.epoch for one in self.nodes.values())  # Of two with one epoch, it gives way.
+            node.epoch = 1 + max(one.epoch for one in self.nodes.values())  # Resolve the epoch collision.
         older = (node.epoch, node.node_id) < (other.epoch, other.node_id)
         if node.role is other.role is Role.PRIMARY and node.slots.bits & other.slots.bits and older:
             self._lose(node, other.slots)
             if not node.slots and node.member.shard == other.member.shard:
                 node.role, node.primary_id, node.linked = Role.REPLICA, other.node_id, False
         for i, peer in list(node.known.items()):
-            # Most claim nothing of the other's: made anew all the same, they would take most of the time.
+            # Replace only entries that overlap. Copying all of them would dominate the run time.
             if peer.config_epoch <= other.epoch and peer.slots.bits & other.slots.bits:
                 node.known[i] = replace(peer, slots=peer.slots - other.slots)
         node.known[other.node_id] = self._peer(other)
 
     def _lose(self, node: Node, slots: SlotSet) -> None:
-        """A server deletes the keys of slots that turn out to be another's."""
+        """Take `slots` away from `node` and delete their keys, as a server does when it loses slots."""
         keys = {item for item in node.data if item[0] in (node.slots & slots)}
         _ensure(keys <= self._held(without=node), "who loses slots to a newer epoch loses their keys")
         node.slots -= slots
         node.data -= keys
         node.migrating = {slot: to for slot, to in node.migrating.items() if slot not in slots}
 
-    def _ensure_nobody_bans(self, node: Node) -> None:
+    def _ensure_not_banned(self, node: Node) -> None:
         _ensure(not any(node.node_id in other.banned for other in self._alive()), "nobody bans who takes slots")
 
-    def _begin(self, giver: Node, taker: Node, slots: SlotSet) -> None:
-        self._ensure_nobody_bans(taker)
+    def _start_migration(self, giver: Node, taker: Node, slots: SlotSet) -> None:
+        self._ensure_not_banned(taker)
         _ensure(giver.version >= "9" and taker.version >= "9", "the servers know the command")
         _ensure(slots.issubset(giver.slots) and taker.node_id in giver.known, "it gives what it owns to whom it knows")
         _ensure(taker.alive and taker.role is Role.PRIMARY, "slots go to a primary that lives")
@@ -388,36 +398,36 @@ class World:
         for number, job in enumerate(giver.jobs):
             if job.state is not JobState.RUNNING:
                 continue
-            taker = self.nodes[job.other_id]
-            possible = taker.alive and taker.role is giver.role is Role.PRIMARY and job.slots.issubset(giver.slots)
+            target = self.nodes[job.other_id]
+            possible = target.alive and target.role is giver.role is Role.PRIMARY and job.slots.issubset(giver.slots)
             state = state if possible else JobState.FAILED
             giver.jobs[number] = replace(job, state=state, message="" if state is JobState.DONE else "it broke off")
             if state is JobState.DONE:
-                taker.data |= {item for item in giver.data if item[0] in job.slots}
-                self._hand_over(giver, taker, job.slots)
+                target.data |= {item for item in giver.data if item[0] in job.slots}
+                self._transfer_slots(giver, target, job.slots)
 
-    def _send(self, giver: Node, step: steps.MoveKeys) -> None:
-        """As far as the phases go; the next step goes on from there."""
-        taker, slots, phases = self.nodes[step.to_id], step.slots, self.phases()
-        self._ensure_nobody_bans(taker)
-        _ensure(slots.issubset(giver.slots) and taker.node_id in giver.known, "it gives what it owns to whom it knows")
-        _ensure(taker.alive and taker.role is Role.PRIMARY, "slots go to a primary that lives")
+    def _move_keys(self, giver: Node, step: steps.MoveKeys) -> None:
+        """Migrate keys up to the phase that `phases` returns. A later step continues from there."""
+        target, slots, phases = self.nodes[step.to_id], step.slots, self.phases()
+        self._ensure_not_banned(target)
+        _ensure(slots.issubset(giver.slots) and target.node_id in giver.known, "it gives what it owns to whom it knows")
+        _ensure(target.alive and target.role is Role.PRIMARY, "slots go to a primary that lives")
         new = slots - step.begun
-        _ensure(not any(slot in new for slot, _ in taker.data), "the taker has nothing of a slot that is new")
-        _ensure(giver.version < "9" or taker.version >= "9", "an older server can't read a newer one's keys")
+        _ensure(not any(slot in new for slot, _ in target.data), "the taker has nothing of a slot that is new")
+        _ensure(giver.version < "9" or target.version >= "9", "an older server can't read a newer one's keys")
         keys = sorted(item for item in giver.data if item[0] in slots)
         if phases >= 1:
-            taker.importing |= dict.fromkeys(slots, giver.node_id)
+            target.importing |= dict.fromkeys(slots, giver.node_id)
         if phases >= 2:
-            giver.migrating |= dict.fromkeys(slots, taker.node_id)
+            giver.migrating |= dict.fromkeys(slots, target.node_id)
         if phases >= 3:
             sent = keys if phases >= 4 else keys[: len(keys) // 2]
-            taker.data |= set(sent)
+            target.data |= set(sent)
             giver.data -= set(sent)
         if phases >= 5:
-            self._hand_over(giver, taker, slots, giver_knows=phases >= 6)
+            self._transfer_slots(giver, target, slots, giver_knows=phases >= 6)
 
-    def _hand_over(self, giver: Node, taker: Node, slots: SlotSet, *, giver_knows: bool = True) -> None:
+    def _transfer_slots(self, giver: Node, taker: Node, slots: SlotSet, *, giver_knows: bool = True) -> None:
         self.moved += len(slots)
         taker.slots |= slots
         taker.epoch = 1 + max(node.epoch for node in self.nodes.values())
@@ -425,7 +435,7 @@ class World:
         taker.known = {i: replace(peer, slots=peer.slots - slots) for i, peer in taker.known.items()}
         if giver_knows:
             self._lose(giver, slots)
-            self._hear(giver, taker)
+            self._receive_gossip(giver, taker)
 
     def _peer(self, node: Node) -> Peer:
         endpoint = self.endpoint(node)
@@ -452,29 +462,29 @@ class World:
         former = self.nodes[heir.primary_id]
         owners = [n for n in self._alive() if n.role is Role.PRIMARY and n.slots]
         dead = [i for i, peer in heir.known.items() if not self.nodes[i].alive and peer.slots]
-        reach = [n for n in owners if heir.node_id in n.known and n.node_id in heir.known]
+        voters = [n for n in owners if heir.node_id in n.known and n.node_id in heir.known]
         if former.slots and not former.slots - self._owned():
-            # Somebody else has got them; the server follows whom its primary lost its slots to.
-            taker = next(n for n in owners if n.slots.bits & former.slots.bits)
-            heir.primary_id = taker.node_id if taker.node_id in heir.known else heir.primary_id
+            # Another node owns the slots now, so the replica follows that node.
+            target = next(n for n in owners if n.slots.bits & former.slots.bits)
+            heir.primary_id = target.node_id if target.node_id in heir.known else heir.primary_id
             return
-        if not (former.slots or heir.importing) or len(reach) <= (len(owners) + len(dead)) // 2:
+        if not (former.slots or heir.importing) or len(voters) <= (len(owners) + len(dead)) // 2:
             return
         heir.slots, heir.role, heir.primary_id = former.slots - self._owned(), Role.PRIMARY, ""
         heir.epoch = 1 + max(node.epoch for node in self.nodes.values())
         self._inherit(heir, former)
-        for node in reach:
-            self._hear(node, heir)
+        for node in voters:
+            self._receive_gossip(node, heir)
 
     def _inherit(self, heir: Node, former: Node) -> None:
-        """Open slots stay open: a replica has them too, and the other end hears of the failover."""
+        """Keep migrations open across a failover: the replica inherits them, and the other ends are updated."""
         heir.migrating, heir.importing = dict(former.migrating), dict(former.importing)
         for node in self._alive():
             node.importing = {s: heir.node_id if i == former.node_id else i for s, i in node.importing.items()}
             node.migrating = {s: heir.node_id if i == former.node_id else i for s, i in node.migrating.items()}
 
     def _take_over(self, heir: Node) -> None:
-        """Without a vote: only as declared, only from a primary that is gone, only the best copy."""
+        """Promote without a vote. The spec must allow it, the primary must be gone, and `heir` must be most current."""
         _ensure(self.spec.takeover_after_s is not None, "nobody takes over without a vote unless that is declared")
         former = self.nodes[heir.primary_id]
         _ensure(heir.role is Role.REPLICA and not former.alive, "nobody takes over from a primary that lives")
@@ -483,8 +493,8 @@ class World:
         heir.slots, heir.role, heir.primary_id = former.slots - self._owned(), Role.PRIMARY, ""
         heir.epoch = 1 + max(node.epoch for node in self.nodes.values())
 
-    def _take_role(self, heir: Node, primary: Node) -> None:
-        """Both take part: the heir has all that its primary took before it takes over."""
+    def _switch_over(self, heir: Node, primary: Node) -> None:
+        """Switch over from `primary` to `heir`, which receives all data before its promotion."""
         _ensure(heir.role is Role.REPLICA and heir.primary_id == primary.node_id, "the heir replicates the primary")
         _ensure(heir.linked and primary.alive and primary.slots, "a handover is between two that are in sync")
         voters = [n for n in self._alive() if n.slots and heir.node_id in n.known and n.node_id in heir.known]
@@ -495,10 +505,10 @@ class World:
         heir.epoch = 1 + max(node.epoch for node in self.nodes.values())
         primary.slots, primary.role, primary.primary_id, primary.linked = EMPTY, Role.REPLICA, heir.node_id, True
         for node in [primary, *voters]:
-            self._hear(node, heir)
-            self._hear(heir, node)
+            self._receive_gossip(node, heir)
+            self._receive_gossip(heir, node)
 
-    def _copy(self) -> None:
+    def _sync_replicas(self) -> None:
         for node in self._alive():
             primary = self.nodes.get(node.primary_id)
             if node.role is not Role.REPLICA or primary is None or not primary.alive:
@@ -508,20 +518,20 @@ class World:
             node.data, node.linked = primary.data, True
             node.migrating, node.importing = dict(primary.migrating), dict(primary.importing)
 
-    # --- judgement ---------------------------------------------------------------------------------------------------
+    # --- Invariants ---------------------------------------------------------------------------------------------------
 
     def check(self) -> None:
-        """Nothing that could be kept is lost."""
+        """Raise `Unsafe` if a key that must be kept is on no running node."""
         _ensure(self.data <= self._held(), "data is lost")
 
     def check_served(self) -> None:
-        """Everything is with the primary that owns its slot."""
+        """Raise `Unsafe` unless every key is on the only primary that owns its slot."""
         for item in self.data:
             owners = [n for n in self._alive() if n.role is Role.PRIMARY and item[0] in n.slots]
             _ensure(len(owners) == 1 and item in owners[0].data, "a key isn't where its slot is")
 
     def layout(self) -> dict[int, SlotSet]:
-        """The slots that each shard's servers own."""
+        """Return the slots that the nodes of each shard own."""
         layout = dict.fromkeys(range(self.spec.span), EMPTY)
         for node in self._alive():
             layout[node.member.shard] |= node.slots

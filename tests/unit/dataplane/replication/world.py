@@ -1,7 +1,7 @@
-"""A small pure model of one dataset: it shows views to the planner and carries out steps as servers would.
+"""An in-memory model of a replication group. It produces views for the planner and applies its steps.
 
-Time is in `settle`: links have come up, replicas have copied, handovers are over. Whatever would lose data that
-somebody who answers has, or make two primaries of one, raises Unsafe.
+Replication advances only in `settle`, which brings links up and syncs the replicas. A step that would lose data held by
+a reachable server, or create a second primary, raises `Unsafe`.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ WRITE_BYTES = 10
 NOWHERE = History("", 0)
 
 
-class Unsafe(AssertionError):  # noqa: N818  (what the step is)
-    """A step broke a promise."""
+class Unsafe(AssertionError):  # noqa: N818  (describes the step)
+    """A step violated a safety invariant."""
 
 
 @dataclass
 class Server:
-    """A server: `log` is all that was written to its dataset, in order; `disk` is what it would load again."""
+    """A simulated server. `log` lists its writes in order; `disk` is the data that it would load from its RDB."""
 
     member: Member
     number: int
@@ -57,7 +57,7 @@ class Server:
 
 @dataclass
 class World:
-    """All members, and what clients were told is written."""
+    """The servers of a replication group, by member in `here`. `has_log` means that AOF is enabled."""
 
     spec: ReplicationSpec
     has_log: bool = False
@@ -70,34 +70,34 @@ class World:
         for member in self.spec.members:
             self.fresh(member)
 
-    # --- what the environment does ------------------------------------------------------------------------------------
+    # --- External events ----------------------------------------------------------------------------------------------
 
     def fresh(self, member: Member, role: Role = Role.PRIMARY) -> Server:
-        """Put an empty server in a member's place."""
+        """Replace the server of `member` with an empty one."""
         number = next(self.numbers)
         server = Server(member, number, role, history=self._new_stream(), started_at=self.now)
         self.here[member] = server
         return server
 
     def remove(self, member: Member) -> None:
-        """Take a member's server away."""
+        """Remove the server of `member`, and break the links of its replicas."""
         self.here.pop(member, None)
         for other in self.here.values():
             if other.upstream == member:
                 self.cut_off(other)
 
     def cut_off(self, server: Server) -> None:
-        """Its link breaks, if it has one."""
+        """Break the replication link of `server`, if it is up."""
         if server.linked:
             server.linked, server.cut_off_at = False, self.now
 
     def save(self, member: Member) -> None:
-        """What a snapshot does."""
+        """Save an RDB snapshot."""
         server = self.here[member]
         server.disk = (server.log, server.history)
 
     def restart(self, member: Member) -> None:
-        """Start a server again on its disk; it never starts as a primary."""
+        """Restart a server from its disk. It always starts as a replica."""
         old = self.here[member]
         self.remove(member)
         server = self.fresh(member, Role.REPLICA)
@@ -111,7 +111,7 @@ class World:
             server.history = self._new_stream()
 
     def write(self, member: Member) -> None:
-        """A client writes to a primary, a good while after whatever happened last."""
+        """Advance the clock by 60 s, then write to `member` if it is a primary."""
         self.now += 60
         server = self.here[member]
         if server.role is not Role.PRIMARY:
@@ -121,33 +121,33 @@ class World:
             server.history = replace(server.history, offset=server.history.offset + WRITE_BYTES)
 
     def settle(self) -> None:
-        """Links have come up, and replicas have copied: as often as there may be links between them."""
+        """Bring links up and sync the replicas, repeating so that chained replicas catch up too."""
         for _ in self.here:
             for server in self.all:
                 self._sync(server)
 
     @property
     def all(self) -> list[Server]:
-        """The servers that there are."""
+        """Return all existing servers."""
         return list(self.here.values())
 
     @property
     def primaries(self) -> list[Server]:
-        """The servers that take writes."""
+        """Return the servers that have the primary role."""
         return [server for server in self.all if server.role is Role.PRIMARY]
 
-    # --- what the planner sees ----------------------------------------------------------------------------------------
+    # --- Observation --------------------------------------------------------------------------------------------------
 
     def view(self, *, for_s: float = 60.0) -> ReplicationView:
-        """An observation; who is missing has been so for `for_s`."""
-        return ReplicationView(self.spec.instance, {m: self._seen(m, for_s) for m in self.spec.everybody})
+        """Return the observed state. Missing members have been missing for `for_s` seconds."""
+        return ReplicationView(self.spec.instance, {m: self._observe(m, for_s) for m in self.spec.everybody})
 
     def endpoint(self, member: Member) -> Endpoint:
-        """Where a member is."""
+        """Return the endpoint of `member`."""
         pod = pod_name(self.spec.instance, member)
         return Endpoint(member, pod, f"{pod}.headless.test.svc", f"10.0.0.{member.ordinal + 1}", PORT)
 
-    def _seen(self, member: Member, for_s: float) -> Outcome:
+    def _observe(self, member: Member, for_s: float) -> Outcome:
         server = self.here.get(member)
         if server is None:
             return Absent(member, for_s)
@@ -177,16 +177,16 @@ class World:
         )
 
     def address(self, member: Member) -> Address:
-        """How others know a member."""
+        """Return the announced address of `member`."""
         return Address(self.endpoint(member).host, PORT)
 
     def _upstream(self, server: Server) -> Address:
         return self.address(server.upstream) if server.upstream is not None else Address("nobody.invalid", PORT)
 
-    # --- what steps do ------------------------------------------------------------------------------------------------
+    # --- Steps --------------------------------------------------------------------------------------------------------
 
     def take(self, step: Action) -> None:
-        """Carry out a step as a server would, and judge it."""
+        """Apply a step as a server would. Raises `Unsafe` if it violates an invariant."""
         server = self.here[step.member]
         match step:
             case plan.Announce():
@@ -209,14 +209,16 @@ class World:
 
     def _promote(self, server: Server) -> None:
         _ensure(server.role is Role.REPLICA, "only a replica is promoted")
-        answering = [other for other in self.all if not other.silent and other is not server]
-        _ensure(not any(other.role is Role.PRIMARY for other in answering), "there is no other primary")
-        followed = {other.upstream for other in [*answering, server] if other.linked}
+        reachable = [other for other in self.all if not other.silent and other is not server]
+        _ensure(not any(other.role is Role.PRIMARY for other in reachable), "there is no other primary")
+        followed = {other.upstream for other in [*reachable, server] if other.linked}
         _ensure(not any(s.silent and s.member in followed for s in self.all), "nobody follows a primary that is alive")
         if not self.spec.accept_data_loss:
-            has = set(server.log)
-            _ensure(not any(set(other.log) > has for other in answering), "nobody who answers has all it has and more")
-            _ensure(bool(has) or not any(other.log for other in answering), "it isn't empty while others have data")
+            writes = set(server.log)
+            _ensure(
+                not any(set(other.log) > writes for other in reachable), "nobody who answers has all it has and more"
+            )
+            _ensure(bool(writes) or not any(other.log for other in reachable), "it isn't empty while others have data")
         server.role, server.upstream, server.linked = Role.PRIMARY, None, False
         server.history = self._shifted(server.history)
         self.promoted += 1
@@ -241,11 +243,11 @@ class World:
             upstream.history = self._new_stream()
         upstream.followed = True
         lineage = Lineage([server.history, upstream.history])
-        partly = server.history.offset > 0 and lineage.contains(upstream.history, server.history)
-        if partly and server.history.replication_id != upstream.history.replication_id:
+        partial_sync = server.history.offset > 0 and lineage.contains(upstream.history, server.history)
+        if partial_sync and server.history.replication_id != upstream.history.replication_id:
             second = (server.history.replication_id, server.history.offset)
         else:
-            second = (server.history.second_id, server.history.second_end) if partly else ("", 0)
+            second = (server.history.second_id, server.history.second_end) if partial_sync else ("", 0)
         server.log = upstream.log
         server.history = History(upstream.history.replication_id, upstream.history.offset, *second)
         server.linked = server.was_linked = True
@@ -257,6 +259,6 @@ class World:
         return History(f"{next(self.numbers):040x}", 0)
 
 
-def _ensure(promise: bool, text: str) -> None:  # noqa: FBT001  (a condition reads best bare)
+def _ensure(promise: bool, text: str) -> None:  # noqa: FBT001  (reads like `assert`)
     if not promise:
         raise Unsafe(text)

@@ -1,4 +1,4 @@
-"""Views to plan on: Sentinels and servers at their goal, with single facts changed."""
+"""Helpers that derive planner inputs from a healthy `SentinelsView` by changing single fields."""
 
 from __future__ import annotations
 
@@ -18,28 +18,28 @@ STRANGER = Address("elsewhere", 6379)
 
 
 def actions(world: World) -> tuple[steps.Action, ...]:
-    """What the plan does."""
-    what = plan(world.spec, world.view())
-    assert isinstance(what, Round), what
-    return what.actions
+    """Return the steps of the current plan."""
+    next_plan = plan(world.spec, world.view())
+    assert isinstance(next_plan, Round), next_plan
+    return next_plan.actions
 
 
 def with_sentinel(view: SentinelsView, ordinal: int, change: Callable[[SentinelView], SentinelView]) -> SentinelsView:
-    """The same view in which a Sentinel tells something else."""
-    told = view.outcomes[sentinel(ordinal)]
-    assert isinstance(told, SentinelView)
-    return SentinelsView({**view.outcomes, sentinel(ordinal): change(told)}, view.servers)
+    """Return `view` with `change` applied to one Sentinel."""
+    observed = view.outcomes[sentinel(ordinal)]
+    assert isinstance(observed, SentinelView)
+    return SentinelsView({**view.outcomes, sentinel(ordinal): change(observed)}, view.servers)
 
 
 def with_server(view: SentinelsView, ordinal: int, **facts: object) -> SentinelsView:
-    """The same view with some facts of one server changed."""
-    told = view.servers[member(ordinal)]
-    assert isinstance(told, ServerView)
-    return SentinelsView(view.outcomes, {**view.servers, member(ordinal): replace(told, **facts)})  # type: ignore[arg-type]
+    """Return `view` with fields of one server replaced."""
+    observed = view.servers[member(ordinal)]
+    assert isinstance(observed, ServerView)
+    return SentinelsView(view.outcomes, {**view.servers, member(ordinal): replace(observed, **facts)})  # type: ignore[arg-type]
 
 
 def monitoring(view: SentinelsView, ordinal: int, **facts: object) -> SentinelsView:
-    """The same view with some facts changed of what a Sentinel monitors."""
+    """Return `view` with fields of one Sentinel's monitored primary replaced."""
 
     def change(told: SentinelView) -> SentinelView:
         assert told.monitored is not None
@@ -49,7 +49,7 @@ def monitoring(view: SentinelsView, ordinal: int, **facts: object) -> SentinelsV
 
 
 def remembering(view: SentinelsView, server: int, **facts: object) -> SentinelsView:
-    """All Sentinels have known this of a replica since they asked it last."""
+    """Return `view` with fields replaced in every Sentinel's cached entry for the replica `server`."""
 
     def change(told: SentinelView) -> SentinelView:
         replicas = (replace(one, **facts) if one.address == address(server) else one for one in told.replicas)  # type: ignore[arg-type]
@@ -61,12 +61,12 @@ def remembering(view: SentinelsView, server: int, **facts: object) -> SentinelsV
 
 
 def without_server(view: SentinelsView, ordinal: int) -> SentinelsView:
-    """The same view without the Pod of a server."""
+    """Return `view` with the Pod of one server absent."""
     return SentinelsView(view.outcomes, {**view.servers, member(ordinal): Absent(member(ordinal))})
 
 
 def silent_sentinel(view: SentinelsView, ordinal: int) -> SentinelsView:
-    """The same view in which a Sentinel didn't answer."""
-    who = sentinel(ordinal)
-    outcome = Unreachable(Endpoint(who, f"t-{who}", "", "10.1.0.9", 26379), Why.NO_ANSWER, f"{who}: no answer")
-    return SentinelsView({**view.outcomes, who: outcome}, view.servers)
+    """Return `view` with one Sentinel unreachable."""
+    target = sentinel(ordinal)
+    outcome = Unreachable(Endpoint(target, f"t-{target}", "", "10.1.0.9", 26379), Why.NO_ANSWER, f"{target}: no answer")
+    return SentinelsView({**view.outcomes, target: outcome}, view.servers)

@@ -1,4 +1,4 @@
-"""A model of servers and Sentinels: enough of how they behave to plan against, and strict about what is unsafe."""
+"""A model of servers and Sentinels for testing the planner. It fails an assertion on any unsafe step."""
 
 from __future__ import annotations
 
@@ -27,29 +27,29 @@ DEFAULTS = Parameters()
 
 
 def member(ordinal: int) -> Member:
-    """A member of the dataset."""
+    """Return the member with this ordinal."""
     return Member(0, ordinal)
 
 
 def address(ordinal: int) -> Address:
-    """How a member is called."""
+    """Return the announced address of a member."""
     return Address(f"t-s0-{ordinal}.t-headless", 6379)
 
 
 def spec_of(members: int = 3, sentinels: int = 3, **fields: object) -> SentinelSpec:
-    """A specification."""
+    """Return a spec whose quorum is a majority of the Sentinels."""
     servers = {member(o): address(o) for o in range(members)}
     return SentinelSpec(NAME, servers, sentinels, sentinels // 2 + 1, **fields)  # type: ignore[arg-type]
 
 
 def id_of(ordinal: int) -> str:
-    """The id of a Sentinel."""
+    """Return the ID of a Sentinel."""
     return f"{ordinal:040x}"
 
 
 @dataclass
 class Server:
-    """One server: whom it follows (None: it is a primary), and its priority."""
+    """A data server: the ordinal of its primary (None if it is the primary), and its `replica-priority`."""
 
     follows: int | None
     priority: int = 100
@@ -57,9 +57,15 @@ class Server:
 
 @dataclass
 class Watch:
-    """What a Sentinel monitors, and whom it remembers: others by ordinal, replicas by ordinal with their priority.
+    """The monitoring state of one Sentinel.
 
-    `strangers` and `lost` are names of Sentinels and replicas that are gone.
+    Attributes:
+        at: The address of the monitored primary.
+        others: Ordinals of the other known Sentinels.
+        replicas: The priority of each known replica, by ordinal.
+        strangers: Host names of known Sentinels that no longer exist.
+        lost: Host names of known replicas that no longer exist.
+        asks_every_ms: The interval at which the Sentinel polls `INFO`.
     """
 
     at: Address
@@ -75,7 +81,7 @@ class Watch:
 
 @dataclass
 class World:
-    """Servers that all live and Sentinels that all answer."""
+    """Servers and Sentinels that are all running and reachable."""
 
     spec: SentinelSpec
     servers: dict[int, Server]
@@ -84,42 +90,42 @@ class World:
 
     @property
     def primary(self) -> int:
-        """The one server that is a primary."""
+        """Return the ordinal of the only primary."""
         (only,) = (ordinal for ordinal, server in self.servers.items() if server.follows is None)
         return only
 
     def settle(self) -> None:
-        """Sentinels tell each other what they know, and ask the servers, until nothing new is told."""
+        """Let the Sentinels poll the servers and exchange hello messages until their state has spread."""
         for _ in range(4):
             for ordinal, watch in self.sentinels.items():
                 if watch is None:
                     continue
-                self._ask_servers(watch)
-                for other, theirs in self.sentinels.items():
-                    if other == ordinal or theirs is None:
+                self._poll_servers(watch)
+                for other, peer in self.sentinels.items():
+                    if other == ordinal or peer is None:
                         continue
-                    meets = watch.at == theirs.at or other in watch.others or self._share_channel(watch, theirs)
-                    if meets:
+                    connected = watch.at == peer.at or other in watch.others or self._share_channel(watch, peer)
+                    if connected:
                         watch.others.add(other)
-                        if theirs.epoch > watch.epoch:
-                            self._switch(watch, theirs.at)
-                            watch.epoch = theirs.epoch
+                        if peer.epoch > watch.epoch:
+                            self._switch(watch, peer.at)
+                            watch.epoch = peer.epoch
 
-    def take(self, step: steps.Action) -> None:  # noqa: C901, PLR0912  (one case a step)
-        """Carry out a step, refusing what is unsafe."""
+    def take(self, step: steps.Action) -> None:  # noqa: C901, PLR0912  (one case per step type)
+        """Apply a step, and assert that it is safe."""
         assert step.describe().startswith(f"{step.member}: ")
-        right = address(self.primary)
+        primary_address = address(self.primary)
         ordinal = step.member.ordinal
         watch = self.sentinels.get(ordinal) if isinstance(step.member, Sentinel) else None
         match step:
             case steps.Monitor():
-                assert step.address == right, "only the living primary is ever monitored"
+                assert step.address == primary_address, "only the living primary is ever monitored"
                 assert watch is None or isinstance(step, steps.Remonitor)
-                assert watch is None or watch.at != right, "who is right is left alone"
+                assert watch is None or watch.at != primary_address, "who is right is left alone"
                 self.sentinels[ordinal] = Watch(step.address, 0, step.quorum, step.parameters)
             case steps.Remove():
                 assert isinstance(step, steps.Drop) or step.member in self.spec.leaving
-                assert not isinstance(step, steps.Drop) or (watch is not None and watch.at != right)
+                assert not isinstance(step, steps.Drop) or (watch is not None and watch.at != primary_address)
                 self.sentinels[ordinal] = None
             case steps.SetParameters(parameters=parameters):
                 assert watch is not None
@@ -133,11 +139,11 @@ class World:
                 assert watch is not None
                 declared = range(self.spec.sentinels)
                 for other in declared:
-                    theirs = self.sentinels[other]
-                    assert theirs is not None
-                    assert theirs.at == right, "nobody is reset while one is astray"
+                    peer = self.sentinels[other]
+                    assert peer is not None
+                    assert peer.at == primary_address, "nobody is reset while one is astray"
                     if other != ordinal:
-                        assert theirs.others >= set(declared) - {other}, "one at a time: this one still learns"
+                        assert peer.others >= set(declared) - {other}, "one at a time: this one still learns"
                 watch.others, watch.replicas, watch.strangers, watch.lost = set(), {}, set(), set()
             case steps.SetPriority(priority=priority):
                 assert (priority == 0) == (self.spec.priority(step.member) == 0), "there is somebody to fail over to"
@@ -148,14 +154,16 @@ class World:
             case steps.Follow(to=to):
                 assert watch is not None
                 assert to.ordinal == self.primary
-                assert self._selects(step.member) == to.ordinal, "it would choose another, and demote the primary"
+                assert self._selected_replica(step.member) == to.ordinal, (
+                    "it would choose another, and demote the primary"
+                )
                 self._fail_over(watch, to.ordinal)
             case steps.Coordinate(to=to) | steps.Switchover(to=to):
-                by = step.member if isinstance(step, steps.Coordinate) else step.sentinel
-                leader = self.sentinels[by.ordinal]
+                initiator = step.member if isinstance(step, steps.Coordinate) else step.sentinel
+                leader = self.sentinels[initiator.ordinal]
                 assert leader is not None
-                assert leader.at == right
-                assert self._selects(by) == to.ordinal, "it would choose another"
+                assert leader.at == primary_address
+                assert self._selected_replica(initiator) == to.ordinal, "it would choose another"
                 self.servers[self.primary].follows = to.ordinal
                 for other, server in self.servers.items():
                     server.follows = None if other == to.ordinal else to.ordinal
@@ -164,14 +172,16 @@ class World:
                 raise AssertionError("all reach the primary here")
 
     def view(self) -> SentinelsView:
-        """What would be observed."""
+        """Return the observed state."""
         outcomes: dict[Member, SentinelOutcome] = {
-            who: self._sentinel_view(who) if who.ordinal in self.sentinels else Absent(who)
-            for who in self.spec.everybody
+            sentinel_member: self._sentinel_view(sentinel_member)
+            if sentinel_member.ordinal in self.sentinels
+            else Absent(sentinel_member)
+            for sentinel_member in self.spec.everybody
         }
         return SentinelsView(outcomes, {member(o): self._server_view(o) for o in self.servers})
 
-    def _selects(self, who: Member) -> int | None:
+    def _selected_replica(self, who: Member) -> int | None:
         known = sorted(eligible(self._sentinel_view(sentinel(who.ordinal))), key=lambda r: (r.priority, -r.offset))
         if not known or (len(known) > 1 and known[0].priority == known[1].priority):
             return None
@@ -190,7 +200,7 @@ class World:
             watch.lost.add(before.host)
         watch.replicas = {o: priority for o, priority in watch.replicas.items() if address(o) != at}
 
-    def _ask_servers(self, watch: Watch) -> None:
+    def _poll_servers(self, watch: Watch) -> None:
         at = next((o for o in self.servers if address(o) == watch.at), None)
         if at is None:
             return
@@ -199,17 +209,17 @@ class World:
                 watch.replicas[ordinal] = server.priority
 
     def _share_channel(self, one: Watch, other: Watch) -> bool:
-        """Hellos go over the channels of the primary and of all replicas that a Sentinel knows."""
-        of_one = {one.at.host, *(address(o).host for o in one.replicas)}
-        of_other = {other.at.host, *(address(o).host for o in other.replicas)}
-        return bool(of_one & of_other & {address(o).host for o in self.servers})
+        """Return whether two Sentinels share a hello channel, i.e. both know the same existing server."""
+        hosts = {one.at.host, *(address(o).host for o in one.replicas)}
+        other_hosts = {other.at.host, *(address(o).host for o in other.replicas)}
+        return bool(hosts & other_hosts & {address(o).host for o in self.servers})
 
     def _sentinel_view(self, who: Member) -> SentinelView:
         watch = self.sentinels[who.ordinal]
         endpoint = Endpoint(who, f"t-{who}", f"t-{who}.t-sentinels", f"10.1.0.{who.ordinal}", 26379)
-        told = SentinelView(endpoint, id_of(who.ordinal), self.version)
+        view = SentinelView(endpoint, id_of(who.ordinal), self.version)
         if watch is None:
-            return told
+            return view
         others = [KnownSentinel(id_of(o), Address(f"10.1.0.{o}", 26379)) for o in sorted(watch.others)]
         others += [
             KnownSentinel(name.rjust(40, "f"), Address(name, 26379), down=True, heard_ms=60_000)
@@ -221,7 +231,7 @@ class World:
         ]
         usable = len(watch.others) + 1
         return replace(
-            told,
+            view,
             asks_every_ms=watch.asks_every_ms,
             monitored=Monitored(watch.at, watch.quorum, watch.epoch, watch.parameters),
             others=tuple(others),
@@ -241,7 +251,7 @@ class World:
 
 
 def formed(spec: SentinelSpec | None = None, version: str = "9.1.2") -> World:
-    """A world at its goal."""
+    """Return a model that matches its spec."""
     spec = spec or spec_of()
     servers = {m.ordinal: Server(None if m.ordinal == 0 else 0) for m in spec.servers}
     watches: dict[int, Watch | None] = {

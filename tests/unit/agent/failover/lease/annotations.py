@@ -1,4 +1,4 @@
-"""What `up` and people write into the Lease for the arbiters."""
+"""Helpers that annotate the primary Lease, as `pulumi up` or an administrator does."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from valkeyctl.kube.primary_lease import WISH_ANNOTATION
 
 
 def wish(world: World, member: Member) -> None:
-    """Have the role handed over to a member."""
+    """Request a switchover to `member`."""
     annotate(world, WISH_ANNOTATION, member)
 
 
 def annotate(world: World, name: str, member: Member) -> None:
-    """Name a member to the arbiters, where there is a Lease to write that into."""
+    """Set the annotation `name` to the Pod name of `member`, if the Lease exists."""
     if world.lease:
         annotations = {**world.lease["metadata"]["annotations"], name: f"t-{member}"}
         world.put({**world.lease, "metadata": {**world.lease["metadata"], "annotations": annotations}})

@@ -1,4 +1,4 @@
-"""Three members with their arbiters, one of which is the primary."""
+"""A fixture with a healthy simulated replication group of three members under Lease failover."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Servers of a dataset as far as an arbiter sees them: roles, streams, copies, handovers, and writes that they took."""
+"""A model of Valkey replication as the HA loop observes it: roles, offsets, syncs, switchovers and writes."""
 
 from __future__ import annotations
 
@@ -15,31 +15,38 @@ Reaches = Callable[[Member, Member], bool]
 
 
 def host_of(member: Member) -> str:
-    """The name by which servers know a member."""
+    """Return the host name of `member`."""
     return f"{member}.test"
 
 
 def new_stream() -> str:
-    """An id that no stream had before."""
+    """Return a new, unique replication ID."""
     return f"{next(_streams):040x}"
 
 
 @dataclass
 class Server:
-    """One process. `log` are the writes that it has, of which each counts one byte of its stream.
+    """One simulated server process.
 
-    `inbox` is what was sent to it while it was frozen: it does that when it has thawed, whoever has sent it, and others
-    may get their answers before: so many ticks later.
-
-    `heard` says when each replica was last linked to it, and `good` how many were lately.
-
-    It notices that its disk is full when it writes, and then `refuses` writes: a new process doesn't know of it yet.
-
-    `weight` is how many bytes of the stream a write takes. Where that is more than one, replicas say only now and then
-    how many writes they have: `said` of them. To one that is `stuck` nothing is sent, though its link stands.
-
-    `listed` are its replicas, each with how many writes it has. `logged_at` is when it last wrote to its log, and
-    `loaded_from` when that was last written to which it loaded.
+    Attributes:
+        log: The writes that the server has, in order.
+        stream: The replication ID.
+        second: The previous replication ID, and the number of writes at which it ended.
+        placed: Whether the server has a replication offset.
+        handing_to: The target of a running `FAILOVER TO`.
+        stepped_back: Whether the server has already demoted itself in that `FAILOVER TO`.
+        inbox: Commands received while frozen. They run `late_ticks` ticks after the thaw, even if the sender has given
+            up, so other clients may be served first.
+        heard: The time at which each replica was last connected.
+        good: The number of replicas that were connected recently.
+        refuses: Whether the server rejects writes. It notices `disk_full` only when it writes, so a new process does
+            not know yet.
+        weight: Bytes of the replication stream per write. Above 1, replicas report their offsets only periodically.
+        said: The number of writes at the last such report.
+        stuck: Whether this replica receives nothing although its link is up.
+        listed: The connected replicas, with the number of writes that each has.
+        logged_at: The time of the last write to the AOF.
+        loaded_from: The modification time of the AOF that the server loaded at startup.
     """
 
     member: Member
@@ -69,16 +76,16 @@ class Server:
 
     @property
     def writable(self) -> bool:
-        """Whether it takes a write that is sent to it now, if its disk does."""
+        """Return whether the server would accept a write now, ignoring disk errors."""
         return self.alive and not self.frozen and not self.replica and self.handing_to is None
 
     @property
     def is_primary(self) -> bool:
-        """Whether it runs, and calls itself a primary."""
+        """Return whether the server is responsive and has the primary role."""
         return self.alive and not self.frozen and not self.replica
 
-    def do(self, command: Command) -> Reply:  # noqa: PLR0911 - one for each command
-        """Carry out one command."""
+    def do(self, command: Command) -> Reply:  # noqa: PLR0911 - one return per command
+        """Execute one command and return its reply."""
         match [str(word) for word in command]:
             case ["INFO", "server"]:
                 return f"run_id:{self.run_id}\r\n".encode()
@@ -101,7 +108,7 @@ class Server:
                 return ErrorReply(f"ERR unknown command {command}")
 
     def promote(self) -> None:
-        """Become a primary, with a stream of its own."""
+        """Become a primary with a new replication ID, as `REPLICAOF NO ONE` does."""
         if self.replica:
             self.second, self.stream = (self.stream, len(self.log)), new_stream()
             self.replica, self.upstream, self.linked, self.placed = False, None, False, True
@@ -112,55 +119,57 @@ class Server:
         self.replica, self.upstream, self.linked = True, _member(host), False
 
     def take(self, write: int) -> None:
-        """A client's write."""
+        """Accept a client's write."""
         self.log.append(write)
         self.placed = True
         self.refuses = self.disk_full
 
     def tick(self, others: dict[Member, Server], reaches: Reaches) -> None:
-        """Replicate, and go on with a handover."""
+        """Run delayed commands, replicate, and advance a running switchover."""
         if self.frozen or not self.alive:
             return
         self.late_ticks -= 1
         if self.late_ticks <= 0:
-            late, self.inbox = self.inbox, []
-            for commands in late:
+            delayed, self.inbox = self.inbox, []
+            for commands in delayed:
                 for command in commands:
                     self.do(command)
         if self.replica and self.upstream is not None:
-            self._copy(others.get(self.upstream), reaches)
+            self._replicate(others.get(self.upstream), reaches)
         if self.handing_to is not None:
-            self._hand(others.get(self.handing_to), reaches)
+            self._advance_switchover(others.get(self.handing_to), reaches)
 
-    def _copy(self, primary: Server | None, reaches: Reaches) -> None:
-        there = primary is not None and primary.alive and not primary.frozen and reaches(self.member, primary.member)
-        source = primary is not None and (not primary.replica or (self.linked and primary.stream == self.stream))
-        new_link, self.linked = not self.linked, bool(there and source)
+    def _replicate(self, primary: Server | None, reaches: Reaches) -> None:
+        reachable = (
+            primary is not None and primary.alive and not primary.frozen and reaches(self.member, primary.member)
+        )
+        can_sync = primary is not None and (not primary.replica or (self.linked and primary.stream == self.stream))
+        new_link, self.linked = not self.linked, bool(reachable and can_sync)
         if self.linked and primary is not None and not self.stuck:
-            writes = not new_link and len(self.log) != len(primary.log)  # a copy of everything goes to its memory
+            writes = not new_link and len(self.log) != len(primary.log)  # a full sync only writes to memory
             self.refuses = self.disk_full and (self.refuses or writes)
             self.log, self.stream, self.second = list(primary.log), primary.stream, primary.second
             self.was_linked = self.placed = primary.followed = True
 
-    def _hand(self, heir: Server | None, reaches: Reaches) -> None:
-        can = heir is not None and heir.alive and not heir.frozen and reaches(self.member, heir.member)
+    def _advance_switchover(self, heir: Server | None, reaches: Reaches) -> None:
+        reachable = heir is not None and heir.alive and not heir.frozen and reaches(self.member, heir.member)
         if not self.stepped_back:
-            if can and heir is not None and heir.upstream == self.member and heir.linked:
+            if reachable and heir is not None and heir.upstream == self.member and heir.linked:
                 heir.log = list(self.log)
                 self.replica, self.upstream, self.linked, self.stepped_back = True, heir.member, False, True
             else:
-                self.handing_to = None  # in time, without having stepped back
-        elif can and heir is not None:
+                self.handing_to = None  # timed out before demoting itself
+        elif reachable and heir is not None:
             heir.promote()
             self.handing_to, self.stepped_back = None, False
 
     @property
     def info(self) -> bytes:
-        """What INFO tells."""
+        """Return the output of `INFO`."""
         state = "no-failover"
         if self.handing_to is not None:
             state = "failover-in-progress" if self.stepped_back else "waiting-for-sync"
-        told = {
+        fields = {
             "redis_version": "7.2.4",
             "run_id": self.run_id,
             "uptime_in_seconds": "100",
@@ -177,20 +186,20 @@ class Server:
             "min_slaves_good_slaves": str(self.good),
         }
         if self.log:
-            told["db0"] = f"keys={len(self.log)},expires=0,avg_ttl=0"
+            fields["db0"] = f"keys={len(self.log)},expires=0,avg_ttl=0"
         if self.replica:
-            told["master_host"] = host_of(self.upstream) if self.upstream else "127.0.0.1"
-            told["master_port"] = str(PORT if self.upstream else 1)
-            told["master_link_status"] = "up" if self.linked else "down"
-            told["master_last_io_seconds_ago"] = "0" if self.linked else "-1"
-            told["master_sync_in_progress"] = "0"
-            told["slave_repl_offset"] = told["master_repl_offset"]
+            fields["master_host"] = host_of(self.upstream) if self.upstream else "127.0.0.1"
+            fields["master_port"] = str(PORT if self.upstream else 1)
+            fields["master_link_status"] = "up" if self.linked else "down"
+            fields["master_last_io_seconds_ago"] = "0" if self.linked else "-1"
+            fields["master_sync_in_progress"] = "0"
+            fields["slave_repl_offset"] = fields["master_repl_offset"]
             if not self.linked:
-                told["master_link_down_since_seconds"] = "1" if self.was_linked else "-1"
-        for number, (follower, writes) in enumerate(self.listed.items()):
+                fields["master_link_down_since_seconds"] = "1" if self.was_linked else "-1"
+        for number, (replica, writes) in enumerate(self.listed.items()):
             offset = self.weight * (min(self.said, writes) if self.weight > 1 else writes) + 2
-            told[f"slave{number}"] = f"ip={host_of(follower)},port={PORT},state=online,offset={offset},lag=0"
-        return "".join(f"{name}:{value}\r\n" for name, value in told.items()).encode()
+            fields[f"slave{number}"] = f"ip={host_of(replica)},port={PORT},state=online,offset={offset},lag=0"
+        return "".join(f"{name}:{value}\r\n" for name, value in fields.items()).encode()
 
     listed: dict[Member, int] = field(default_factory=dict[Member, int])
     logged_at: float = 0.0

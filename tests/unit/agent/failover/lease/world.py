@@ -1,8 +1,8 @@
-"""A world in which arbiters live: servers, a watchdog for each, an API server, a network, and one time for all.
+"""A deterministic simulation of Lease failover: servers, watchdogs, an API server, a network and one clock.
 
-The arbiters are the real ones, with the files that they write; only their threads are taken in turn here. Whatever they
-wait for may take any time: `World.pauses` says at which of these moments an agent freezes, and for how long. The world
-raises `TwoPrimaries` as soon as two servers take writes.
+The `LeaseController`s are real and write real files, but their threads run in turn. Any blocking call may take
+arbitrarily long: `World.pausing` is the probability that an agent freezes at such a point. The simulation raises
+`TwoPrimaries` as soon as two servers accept writes.
 """
 
 from __future__ import annotations
@@ -39,28 +39,28 @@ TICK_S = 0.2
 LOOK_S = 0.5
 DECLARED = "/api/v1/namespaces/n/configmaps/t-declared"
 WATCHDOG_S = 0.4
-"""How late a watchdog may be, beside the time until it looks."""
+"""Seconds by which the watchdog may act late, in addition to one tick."""
 DURATION_S = 10
 OBJECTS = 1000
 ZERO, ONE, TWO = (Member(0, ordinal) for ordinal in range(3))
 MOST_LAG_S = 5.0
-"""How lately a replica has to have been heard for a primary to count on it (`min-replicas-max-lag`)."""
+"""Maximum time since a replica was last connected for it to count as good (`min-replicas-max-lag`)."""
 
 
-class TwoPrimaries(AssertionError):  # noqa: N818 - what it is
-    """Two servers took writes at the same time."""
+class TwoPrimaries(AssertionError):  # noqa: N818 - named after the violation
+    """Two servers accepted writes at the same time."""
 
 
 @dataclass
 class Link:
-    """A connection to a server's process."""
+    """A simulated connection from the agent of `by` to a server process."""
 
     world: World
     by: Member
     server: Server
 
     def ask(self, *commands: Command) -> list[Reply]:
-        """As the real one; the agent may freeze before anything is sent, and before it has read the replies."""
+        """Run commands and return their replies. The agent may freeze before sending and before reading."""
         self.world.pause(self.by)
         self.world.before_asking(self.by, commands)
         if not self.server.alive:
@@ -75,22 +75,22 @@ class Link:
         return replies
 
     def tell(self, *_commands: Command) -> None:
-        """Replicas say how far they are at once here."""
+        """Do nothing: simulated replicas report their offsets without being prompted."""
 
     def close(self) -> None:
-        """Hang up."""
+        """Do nothing: there is no socket to close."""
 
 
 @dataclass
 class Watch:
-    """The agent's look at its server."""
+    """A simulated server monitor of one agent."""
 
     world: World
     member: Member
     number: int = 0
     state: ServerState = field(default_factory=lambda: ServerState(0, Phase.DOWN, 0.0, 0.0))
 
-    def look_again(self, timeout_s: float) -> ServerState:  # noqa: ARG002 - as the real one
+    def look_again(self, timeout_s: float) -> ServerState:  # noqa: ARG002 - the monitor's signature
         server = self.world.servers.get(self.member)
         self.number += 1
         now = self.world.now
@@ -101,19 +101,21 @@ class Watch:
         elif self.member in self.world.loading:
             self.state = ServerState(self.number, Phase.LOADING, now, now)
         else:
-            following = {m: o for m, o in self.world.servers.items() if o.alive and o.upstream == self.member}
-            server.listed = {m: len(o.log) for m, o in following.items() if o.linked}
-            least = self.world.least_replicas
-            self.state = DatasetState(self.number, Phase.SERVING, now, now, info=server.info, least_replicas=least)
+            replicas = {m: o for m, o in self.world.servers.items() if o.alive and o.upstream == self.member}
+            server.listed = {m: len(o.log) for m, o in replicas.items() if o.linked}
+            min_replicas = self.world.least_replicas
+            self.state = DatasetState(
+                self.number, Phase.SERVING, now, now, info=server.info, least_replicas=min_replicas
+            )
         return self.state
 
     def poke(self) -> None:
-        """It is looked at soon."""
+        """Do nothing: the simulation polls the server on its own schedule."""
 
 
 @dataclass
 class Api:
-    """The API server, as one agent reaches it. What isn't answered may have been carried out, or may be later."""
+    """One agent's client of the simulated API server. A write without a response may still be applied, even later."""
 
     world: World
     by: Member
@@ -128,19 +130,19 @@ class Api:
         return self.world.lease or None
 
     def replace(self, _path: str, body: dict[str, Any]) -> dict[str, Any]:
-        fate = self.world.waits_for_api(self.by, body)
-        if fate == "lost":
+        outcome = self.world.waits_for_api(self.by, body)
+        if outcome == "lost":
             raise ApiUnreachable("no answer")
         written = self.world.put(body)
         self.world.after_writing(self.by)
-        if fate == "slow":
+        if outcome == "slow":
             self.world.wait_in_request(1.5)
         return written
 
 
 @dataclass
 class Pod:
-    """One member's Pod: its memory volume, its agent and what that is made of, and the watchdog of its server."""
+    """The Pod of one member: its memory volume, its agent, and the watchdog of its server."""
 
     world: World
     member: Member
@@ -159,7 +161,7 @@ class Pod:
         self.begin()
 
     def begin(self) -> None:
-        """A new process of the agent, with what the one before it has left."""
+        """Start a new agent process on the files that the previous one left."""
         world = self.world
         self.watch = Watch(world, self.member)
         self.fence, memory = Fence(self.run), PersistentState(self.run)
@@ -199,22 +201,22 @@ class Pod:
 
     @property
     def awake(self) -> bool:
-        """Whether its arbiter runs; a `plain` Pod has none, and no watchdog."""
+        """Return whether the HA loop is running. A `plain` Pod has no HA loop and no watchdog."""
         return not self.plain and self.world.now >= max(self.frozen_until, self.dead_until)
 
     def ask(self, own: LeasePeerStatus, members: frozenset[Member]) -> Mapping[Member, LeasePeerStatus]:
-        """The other arbiters' words."""
+        """Exchange `LeasePeerStatus` with the reachable `members`, and return their replies."""
         self.world.pause(self.member)
-        told: dict[Member, LeasePeerStatus] = {}
+        replies: dict[Member, LeasePeerStatus] = {}
         for member in sorted(members):
             other = self.world.pods.get(member)
             if other is not None and other.awake and not other.busy and self.world.reaches(self.member, member):
-                told[member] = decode(other.arbiter.hear(decode(own.encode())).encode())
+                replies[member] = decode(other.arbiter.hear(decode(own.encode())).encode())
         self.world.pause(self.member)
-        return told
+        return replies
 
     def tick(self) -> None:
-        """What its agent's threads do in one tick, and its container."""
+        """Run one tick of the agent's threads, and restart the server container if that is due."""
         world = self.world
         if self.busy or not self.awake:
             return
@@ -241,7 +243,7 @@ class Pod:
             self.busy = False
 
     def watchdog(self) -> None:
-        """Does what watchdog.sh does, at the latest moment at which it would."""
+        """Simulate watchdog.sh: kill a primary whose fence expired, as late as the script could."""
         world, server = self.world, self.world.servers.get(self.member)
         if server is None or not server.alive or self.plain:
             return
@@ -256,8 +258,8 @@ class Pod:
         self.restart_at = float("inf")
         self.arbiter.rests = False
         self.fence.stand_down()
-        seen = self.clerk.seen
-        holder = seen.lease.holder.member if seen is not None and seen.lease.holder is not None else None
+        observed = self.clerk.seen
+        holder = observed.lease.holder.member if observed is not None and observed.lease.holder is not None else None
         world.start_server(self.member, holder if holder != self.member else None)
 
     def _connect(self, member: Member) -> Link:
@@ -273,10 +275,14 @@ class Pod:
 
 
 class World:
-    """All of it. `pauses` are the moments at which something takes its time: for each the seconds, mostly 0.
+    """The simulated replication group with its agents, API server and network.
 
-    `durations` are those of the Lease by each member's template, in seconds. `least_replicas` is how many replicas a
-    primary has to have heard lately to take writes; as `up` configures it, where none is given.
+    Args:
+        members: Number of members.
+        seed: Seed for scheduling and random faults.
+        persistent: Whether servers keep their data across restarts.
+        durations: Lease duration in seconds from each member's Pod template, by ordinal.
+        least_replicas: `min-replicas-to-write`. Defaults to the value that `pulumi up` configures.
     """
 
     def __init__(
@@ -292,7 +298,7 @@ class World:
         self.least_replicas = int(members > 2) if least_replicas is None else least_replicas
         self.now = 1000.0
         self.root = Path(tempfile.mkdtemp(prefix="arbiters-"))
-        self.random = random.Random(seed)  # noqa: S311 - no secret
+        self.random = random.Random(seed)  # noqa: S311 - not used for secrets
         self.pausing = 0.0
         self.spec = ReplicationSpec("t", members - 1, formed=True, persistent=persistent)
         self.persistent = persistent
@@ -330,63 +336,68 @@ class World:
         self._runs = itertools.count(1)
         self._depth = 0
         for member in self.spec.members:
-            if persistent:  # it was Ready before, so that empty disks would be a loss
+            if persistent:  # the instance was Ready before, so empty disks would mean data loss
                 self.disks[member], self._disk_streams[member] = [0], "a" * 40
             self.start_server(member, None)
         for member in self.spec.members:
             self.make_pod(member)
 
     def close(self) -> None:
-        """Remove the files."""
+        """Delete the files of all Pods."""
         shutil.rmtree(self.root, ignore_errors=True)
 
     def clock(self) -> float:
         return self.now
 
     def make_pod(self, member: Member) -> None:
-        """A Pod with an empty memory volume."""
+        """Create a Pod with an empty memory volume."""
         run = Path(tempfile.mkdtemp(prefix=f"{member}-", dir=self.root))
         self.pods[member] = Pod(self, member, run)
 
-    # --- what passes -------------------------------------------------------------------------------------------------
+    # --- Time and API requests ----------------------------------------------------------------------------------------
 
     def run(self, seconds: float) -> None:
-        """Let time pass for everybody."""
+        """Advance the simulation by `seconds`."""
         end = self.now + seconds
         while self.now < end:
             self.tick()
 
     def pass_time(self, seconds: float, *, frozen: Member) -> None:
-        """Let time pass for all but one agent, which waits."""
+        """Advance the simulation while the agent of `frozen` is blocked."""
         pod = self.pods[frozen]
-        was, pod.busy = pod.busy, True
+        was_busy, pod.busy = pod.busy, True
         self._depth += 1
         try:
             self.run(seconds)
         finally:
             self._depth -= 1
-            pod.busy = was
+            pod.busy = was_busy
 
     def pause(self, member: Member) -> None:
-        """A moment at which an agent may freeze."""
+        """Freeze the agent of `member` for a random time, with probability `pausing`."""
         if self._depth < 3 and self.random.random() < self.pausing:
             self.pass_time(self.random.choice((0.3, 2.0, 6.0, 9.4, 11.0, 25.0)), frozen=member)
 
     def waits_for_api(self, member: Member, body: dict[str, Any] | None = None) -> str:
-        """What becomes of a request: "" where it is answered, "slow" where that takes long after it was done, "lost"
-        where it isn't. Raises ApiUnreachable.
+        """Choose the outcome of an API request. `body` is given for a write.
+
+        Returns:
+            "" for a normal response, "slow" for a delayed one, or "lost" for a write without a response.
+
+        Raises:
+            ApiUnreachable: The member is cut off from the API server, or a read gets no response.
         """
         if member in self.cut_from_api:
             self.wait_in_request(2.0)
             raise ApiUnreachable("no answer")
         if self._depth < 3 and self.random.random() < self.pausing:
-            fate = self.random.choice(("slow", "lost", "late"))
-            if fate == "late" and body is not None:
+            outcome = self.random.choice(("slow", "lost", "late"))
+            if outcome == "late" and body is not None:
                 self.delayed.append((self.now + self.random.choice((1.0, 5.0, 12.0, 30.0)), body))
-            if fate == "slow":
-                return fate
+            if outcome == "slow":
+                return outcome
             self.wait_in_request(2.0)
-            if fate == "lost" and body is not None and self.random.random() < 0.5:
+            if outcome == "lost" and body is not None and self.random.random() < 0.5:
                 self._try_put(body)
             if body is None:
                 raise ApiUnreachable("no answer")
@@ -394,7 +405,7 @@ class World:
         return ""
 
     def wait_in_request(self, seconds: float) -> None:
-        """The thread that asks waits, and the agent's others go on."""
+        """Advance the simulation while one thread waits for the API server. The agent's other threads keep running."""
         self._depth += 1
         try:
             self.run(seconds)
@@ -402,26 +413,29 @@ class World:
             self._depth -= 1
 
     def put(self, body: dict[str, Any]) -> dict[str, Any]:
-        """Write the Lease. Raises ApiConflict."""
-        there, given = self.lease.get("metadata") or {}, body["metadata"]
-        if (given.get("uid"), given.get("resourceVersion")) != (there.get("uid"), there.get("resourceVersion")):
+        """Write the Lease. Raises `ApiConflict` if the UID or resourceVersion does not match."""
+        stored, submitted = self.lease.get("metadata") or {}, body["metadata"]
+        if (submitted.get("uid"), submitted.get("resourceVersion")) != (
+            stored.get("uid"),
+            stored.get("resourceVersion"),
+        ):
             raise ApiConflict("the object has been modified", status=409)
         version = str(next(self._versions))
-        self.lease = {**body, "metadata": {"uid": version, **given, "resourceVersion": version}}
+        self.lease = {**body, "metadata": {"uid": version, **submitted, "resourceVersion": version}}
         return self.lease
 
     def delete_lease(self) -> None:
-        """By hand. Whoever has read it can't write it any more."""
+        """Delete the Lease, as an administrator might. Writes based on an earlier read then conflict."""
         self.lease = {}
 
     def save_store(self) -> None:
-        """Take a snapshot of what the API server has."""
+        """Take a snapshot of the API server's store."""
         self._snapshot = self.lease or self._snapshot
 
     def restore_store(self) -> None:
-        """Bring the last snapshot back: versions count on from there.
+        """Restore the last snapshot, which also rewinds the resourceVersion.
 
-        They are those of all objects together, so that a Lease hardly ever gets one twice.
+        All objects share the resourceVersion counter, so the Lease is very unlikely to get the same value twice.
         """
         self.lease = self._snapshot
         version = int(self.lease["metadata"]["resourceVersion"])
@@ -432,26 +446,26 @@ class World:
             self.put(body)
 
     def later(self, seconds: float, what: Callable[[], None]) -> None:
-        """Have something happen then, whatever else is under way."""
+        """Schedule `what` to run in `seconds`, even if an agent is in the middle of a call."""
         self.due.append((self.now + seconds, what))
 
     def tick(self) -> None:
-        """A fifth of a second."""
+        """Advance the simulation by `TICK_S`."""
         self.now = round(self.now + TICK_S, 3)
-        for one in [one for one in self.due if one[0] <= self.now]:
-            self.due.remove(one)
-            one[1]()
-        for due in [one for one in self.delayed if one[0] <= self.now]:
+        for entry in [entry for entry in self.due if entry[0] <= self.now]:
+            self.due.remove(entry)
+            entry[1]()
+        for due in [entry for entry in self.delayed if entry[0] <= self.now]:
             self.delayed.remove(due)
             self._try_put(due[1])
         for member, pod in self.pods.items():
             pod.watchdog()
             if self.lease and pod.awake and not pod.busy and member not in self.cut_from_api:
-                pod.clerk.note(self.lease)  # what its watch tells
+                pod.clerk.note(self.lease)  # a watch event
         for server in self.servers.values():
-            had = len(server.log)
+            previous_length = len(server.log)
             server.tick(self.servers, self.reaches)
-            server.logged_at = self.now if len(server.log) != had else server.logged_at
+            server.logged_at = self.now if len(server.log) != previous_length else server.logged_at
             if self.now % 1.0 < TICK_S / 2:
                 server.said = len(server.log)
         self._count_replicas()
@@ -463,28 +477,30 @@ class World:
 
     def _count_replicas(self) -> None:
         for member, server in self.servers.items():
-            following = {m: one for m, one in self.servers.items() if one.alive and one.upstream == member}
-            server.heard |= {m: self.now for m, one in following.items() if one.linked}
-            server.good = sum(self.now - server.heard.get(m, 0.0) <= MOST_LAG_S for m in following)
+            replicas = {
+                m: replica for m, replica in self.servers.items() if replica.alive and replica.upstream == member
+            }
+            server.heard |= {m: self.now for m, replica in replicas.items() if replica.linked}
+            server.good = sum(self.now - server.heard.get(m, 0.0) <= MOST_LAG_S for m in replicas)
 
     def _write(self) -> None:
-        """A client that writes to everybody's address."""
-        taken = False
+        """Simulate a client that sends a write to every server."""
+        accepted = False
         for server in self.servers.values():
             if server.writable and not server.refuses and server.good >= self.least_replicas:
                 write = next(self._writes)
                 server.take(write)
                 server.logged_at = self.now
                 self.acknowledged.append(write)
-                taken = True
-        if taken:
+                accepted = True
+        if accepted:
             self.refused_since = None
         else:
             self.refused_since = self.now if self.refused_since is None else self.refused_since
             self.longest_gap_s = max(self.longest_gap_s, self.now - self.refused_since)
 
     def check(self) -> None:
-        """Never two."""
+        """Raise `TwoPrimaries` if more than one server is writable."""
         primaries = [member for member, server in self.servers.items() if server.writable]
         if len(primaries) > 1:
             raise TwoPrimaries(f"{primaries} at {self.now}\n{self.logs()}")
@@ -492,14 +508,14 @@ class World:
     def reaches(self, one: Member, other: Member) -> bool:
         return one == other or frozenset((one, other)) not in self.cuts
 
-    # --- what happens ------------------------------------------------------------------------------------------------
+    # --- Faults and other events --------------------------------------------------------------------------------------
 
     def start_server(self, member: Member, follow: Member | None) -> None:
-        """A new process on the member's disk, as a replica. A snapshot tells its place; a log, where `logging`, not."""
-        kept = self.disks.get(member)
+        """Start a replica on the member's disk. An RDB restores the replication ID and offset; an AOF does not."""
+        disk = self.disks.get(member)
         server = Server(member, f"run{next(self._runs)}", upstream=follow, weight=self.weight)
-        if kept is not None:
-            server.log = list(kept)
+        if disk is not None:
+            server.log = list(disk)
             if not self.logging:
                 server.stream, server.placed = self._disk_streams[member], True
             else:
@@ -508,20 +524,20 @@ class World:
         self.servers[member] = server
 
     def loaded(self, member: Member) -> Data:
-        """What its agent read of its disk when its server started."""
+        """Return the disk metadata that the agent read when the server started."""
         server = self.servers[member]
         if not self.logging or server.was_linked or not server.loaded_from:
             return Data()
         return Data(Kind.FULL_LOG if self.always else Kind.LOG, written_at=server.loaded_from)
 
     def write_heavily(self) -> None:
-        """From now on each write takes two megabytes of the stream: ten in a second."""
+        """Make each write take 2 MiB of the replication stream from now on, i.e. 10 MiB per second."""
         self.weight = 2 << 20
         for server in self.servers.values():
             server.weight = self.weight
 
     def kill_server(self, member: Member) -> None:
-        """kill -9; its container starts again."""
+        """Kill the server with SIGKILL. Its container restarts after 0.5 s."""
         server = self.servers[member]
         if not server.alive:
             return
@@ -538,14 +554,14 @@ class World:
             self._logged_at[member] = server.logged_at
 
     def fill_disk(self, member: Member) -> None:
-        """From now on its server can't write to its disk, and has noticed it."""
+        """Fill the disk of `member`. The server notices at once and refuses writes."""
         if member not in self.full:
             self._write_disk(member)
         self.full.add(member)
         self.servers[member].disk_full = self.servers[member].refuses = True
 
     def mend_disk(self, member: Member) -> None:
-        """There is room again; its server tries by itself."""
+        """Free space on the disk of `member`. The server recovers by itself."""
         self.full.discard(member)
         self.servers[member].disk_full = self.servers[member].refuses = False
 
@@ -564,14 +580,14 @@ class World:
         self.pods[member].frozen_until = self.now + seconds
 
     def kill_agent(self, member: Member, seconds: float) -> None:
-        """The agent's process ends, and another one begins after that time. Not while it is in the middle of a call."""
+        """Kill the agent and restart it after `seconds`. Does nothing while the agent is in a call."""
         pod = self.pods[member]
         if not pod.busy and not pod.in_request:
             pod.begin()
             pod.dead_until = self.now + seconds
 
     def lose_node(self, member: Member) -> None:
-        """All of a member is gone, and comes back as a new Pod."""
+        """Replace the whole Pod of `member` after 3 s. Does nothing while the agent is in a call."""
         pod = self.pods[member]
         if pod.busy or pod.in_request:
             return
@@ -581,11 +597,11 @@ class World:
         self.pods[member].restart_at = self.now + 3.0
 
     def cut_off(self, member: Member) -> None:
-        """Nobody else reaches a member's Pod, which still reaches the API server."""
+        """Partition `member` from all other members. It can still reach the API server."""
         self.cuts |= {frozenset((member, other)) for other in self.pods if other != member}
 
     def heal(self) -> None:
-        """End all faults."""
+        """Clear partitions, freezes, full disks and random pauses."""
         self.pausing = 0.0
         self.cut_from_api.clear()
         self.cuts.clear()
@@ -596,17 +612,17 @@ class World:
 
     @property
     def primary(self) -> Member | None:
-        """The one server that takes writes."""
-        found = [member for member, server in self.servers.items() if server.writable]
-        return found[0] if found else None
+        """Return the member whose server is writable, if any."""
+        writable = [member for member, server in self.servers.items() if server.writable]
+        return writable[0] if writable else None
 
     @property
     def moves(self) -> int:
-        """How often the Lease has had another holder."""
+        """Return how often the Lease changed its holder."""
         return int(self.lease["spec"]["leaseTransitions"])
 
     def settled(self) -> bool:
-        """Whether all is as it should be: one primary, and everybody follows it."""
+        """Return whether there is one primary and all other servers replicate from it."""
         primary = self.primary
         return primary is not None and all(
             server.alive and (member == primary or (server.linked and server.upstream == primary))
@@ -620,5 +636,5 @@ class World:
 
 
 def endpoint_of(member: Member) -> Endpoint:
-    """Where a member's server is, and what it is called."""
+    """Return the endpoint of the server of `member`."""
     return Endpoint(member, pod_name("t", member), host_of(member), "", PORT)
