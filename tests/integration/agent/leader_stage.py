@@ -1,4 +1,4 @@
-"""A leader among real servers and an API server in this process: what stands around it in a Pod is played here."""
+"""Test environment for the agent's reconcile leader: real servers, a fake API server and a stub runtime."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ LEASE = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions"
 
 
 class PodFleet(Fleet):
-    """Servers that announce the names that their Pods have."""
+    """A fleet whose servers announce the DNS names of their Pods."""
 
     def _fresh(self, member: Member) -> Server:
         server = super()._fresh(member)
@@ -43,7 +43,7 @@ class PodFleet(Fleet):
 
 @dataclass
 class OwnServer:
-    """The watch of one member's server."""
+    """A stub of the agent's server monitor that queries the server on every access."""
 
     fleet: Fleet
     member: Member
@@ -58,11 +58,11 @@ class OwnServer:
                 client.response_callbacks.clear()
                 nodes, cluster = client.execute_command("CLUSTER NODES"), client.execute_command("CLUSTER INFO")
                 info = client.execute_command("INFO")
-        except Exception:  # noqa: BLE001 - whatever it is, it doesn't answer
+        except Exception:  # noqa: BLE001 - any error means that the server is down
             return ServerState(self.number, Phase.DOWN, now, now)
         return ServerState(self.number, Phase.SERVING, now, now, nodes.encode(), cluster.encode(), info.encode())
 
-    def wait(self, after: int, timeout_s: float) -> ServerState:  # noqa: ARG002 - as the watch has it
+    def wait(self, after: int, timeout_s: float) -> ServerState:  # noqa: ARG002 - the monitor's signature
         time.sleep(min(timeout_s, 0.1))
         return self.state
 
@@ -72,7 +72,7 @@ class OwnServer:
 
 @dataclass
 class OtherAgents:
-    """The other agents: none of them answers."""
+    """A stub of the peer API in which no peer responds."""
 
     missing: frozenset[Member] = frozenset()
     known: dict[Member, str] = field(default_factory=dict[Member, str])
@@ -88,7 +88,7 @@ class OtherAgents:
 
 
 class Agent:
-    """One member's leader."""
+    """The reconcile leader of one member, with its runtime and thread."""
 
     def __init__(self, scene: Scene, member: Member) -> None:
         server = scene.fleet.servers[member]
@@ -139,7 +139,7 @@ class Agent:
 
 @dataclass
 class Scene:
-    """Servers, the Pods that stand for them, what `up` left, and the agents that were asked for."""
+    """The servers, their Pods and other objects in the fake API server, and the agents created so far."""
 
     fake: FakeApi
     fleet: Fleet
@@ -150,11 +150,11 @@ class Scene:
         return connect(self.fake.kubeconfig, None)
 
     def publish(self) -> None:
-        """Pods of the servers that run, and only those, with StatefulSets around them."""
+        """Write the StatefulSets and a Pod for each running server, and remove the Pods of stopped servers."""
         for shard in range(self.fleet.spec.shards):
-            made = workload(shard)
-            made["metadata"] |= {"uid": f"uid-{shard}", "namespace": "valkey"}
-            self.fake.put(f"{SETS}/sessions-s{shard}", made)
+            stateful_set = workload(shard)
+            stateful_set["metadata"] |= {"uid": f"uid-{shard}", "namespace": "valkey"}
+            self.fake.put(f"{SETS}/sessions-s{shard}", stateful_set)
         endpoints = self.fleet.directory()
         for member in self.fleet.spec.members:
             path = f"{PODS}/sessions-{member}"
@@ -164,12 +164,12 @@ class Scene:
                 self.fake.objects.pop(path, None)
 
     def prepare(self) -> None:
-        """What Preflight makes before the first Pod."""
+        """Create the Lease and the status ConfigMap, as `Preflight` does before the first Pod."""
         ensure_lease(self.api, "valkey", "sessions", OWNER)
         ensure_status(self.api, "valkey", "sessions", OWNER)
 
     def declare(self, spec: Spec, *, heals: bool = True, paused: bool = False) -> None:
-        """What an `up` tells the agents."""
+        """Publish the desired state for the agents, as `pulumi up` does."""
         write_declared(self.api, "valkey", "sessions", DeclaredState(OWNER, spec, PORT, heal=heals, paused=paused))
 
     def agent(self, member: Member = FIRST) -> Agent:
@@ -181,8 +181,8 @@ class Scene:
         return self.fake.objects[STATUS].get("data") or {}
 
     def events(self) -> list[tuple[str, str, str]]:
-        found = [o for path, o in self.fake.objects.items() if "/events/" in path]
-        return [(event["type"], event["reason"], event["message"]) for event in found]
+        objects = [o for path, o in self.fake.objects.items() if "/events/" in path]
+        return [(event["type"], event["reason"], event["message"]) for event in objects]
 
     def close(self) -> None:
         for agent in self.agents:
@@ -190,13 +190,13 @@ class Scene:
 
 
 def secret(fake: FakeApi) -> None:
-    """The password's Secret, which agents have no need of here."""
+    """Create the password Secret. The agents in these tests do not read it."""
     encoded = base64.b64encode(PASSWORD.encode()).decode()
     fake.put("/api/v1/namespaces/valkey/secrets/sessions-auth", {"data": {"password": encoded}})
 
 
 def eventually(what: Callable[[], object], timeout_s: float = 20.0) -> None:
-    """Return once it is true."""
+    """Poll until `what` returns a true value. Fails after `timeout_s` seconds."""
     deadline = time.monotonic() + timeout_s
     while not what():
         assert time.monotonic() < deadline, "not in time"

@@ -12,7 +12,7 @@ from tests.unit.operations.fake_dry_run_node import Status, ended
 
 
 def real_server(line: str, folder: Path) -> Status:
-    """Runs the container as a kubelet would, and tells how it ended, with its last lines where it failed."""
+    """Return a function that runs the container and returns its status, with the end of its output on failure."""
     tools = folder / "bin"
     tools.mkdir()
     (tools / "valkey-server").symlink_to(binary(line))
@@ -20,26 +20,27 @@ def real_server(line: str, folder: Path) -> Status:
 
     def run(spec: Object) -> Object:
         container = spec["containers"][0]
-        given = {one["name"]: _as_kubernetes_reads(one["value"]) for one in container["env"]}
-        where = folder / "trial"
-        where.mkdir()
-        # A Pod has its ports to itself. Here all servers without a client port share that of the cluster's bus, 10000.
-        with (Path(tempfile.gettempdir()) / "valkey-trial.lock").open("w") as turn:
-            fcntl.flock(turn, fcntl.LOCK_EX)
-            done = subprocess.run(
-                [_as_kubernetes_reads(word) for word in container["command"]],
-                cwd=where,
-                env={"PATH": f"{tools}:{os.environ['PATH']}", **given},
+        env = {variable["name"]: _unescape_dollars(variable["value"]) for variable in container["env"]}
+        workdir = folder / "trial"
+        workdir.mkdir()
+        # Unlike Pods, these processes share a network. Every server without a client port uses cluster bus port 10000,
+        # so only one may run at a time.
+        with (Path(tempfile.gettempdir()) / "valkey-trial.lock").open("w") as lock_file:
+            fcntl.flock(lock_file, fcntl.LOCK_EX)
+            result = subprocess.run(
+                [_unescape_dollars(argument) for argument in container["command"]],
+                cwd=workdir,
+                env={"PATH": f"{tools}:{os.environ['PATH']}", **env},
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
                 text=True,
                 timeout=20,
                 check=False,
             )
-        return ended(done.returncode, done.stdout[-2048:] if done.returncode else "")
+        return ended(result.returncode, result.stdout[-2048:] if result.returncode else "")
 
     return run
 
 
-def _as_kubernetes_reads(text: str) -> str:
+def _unescape_dollars(text: str) -> str:
     return text.replace("$$", "$")

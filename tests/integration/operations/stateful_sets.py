@@ -1,4 +1,4 @@
-"""The StatefulSets' controller and the kubelet, for servers that are processes: a Pod that has gone is made anew."""
+"""A simulated StatefulSet controller and kubelet that recreate deleted Pods as local server processes."""
 
 from __future__ import annotations
 
@@ -17,11 +17,14 @@ from valkeyctl.dataplane.model import Member
 
 @dataclass
 class StatefulSets:
-    """A context manager: while it lasts, each member without a Pod gets one of the newest revision.
+    """A context manager that gives each member without a Pod a new one at the update revision.
 
-    `broken`: of a revision, the reason and message with which its Pods never start; ("", "") where they do. `nodes`:
-    where members' Pods are put, `{"s0-0": "node1"}`, of those that it names. `gone`: the members that are not to be.
-    `volumes`: a new Pod finds the files of the former one.
+    Attributes:
+        broken: Maps a revision to the waiting reason and message of its Pods, or to `("", "")` if they start.
+        nodes: Kubernetes node overrides by member, e.g. `{"s0-0": "node1"}`.
+        gone: Members whose Pods are not recreated.
+        volumes: Whether a new Pod keeps the data of its predecessor.
+        made: The members whose Pods were recreated, in order.
     """
 
     fake: FakeApi
@@ -35,31 +38,31 @@ class StatefulSets:
     _thread: threading.Thread | None = None
 
     def declare(self, revision: str) -> None:
-        """Writes the StatefulSets with a template of this revision."""
+        """Write the StatefulSets with `revision` as the update revision."""
         for shard in sorted({member.shard for member in self.fleet.spec.members}):
-            one = workload(shard, revision=revision, replicas=self.fleet.spec.replicas + 1)
-            one["metadata"] |= {"uid": f"uid-{shard}", "namespace": "valkey"}
-            self.fake.put(f"{SETS}/sessions-s{shard}", one)
+            manifest = workload(shard, revision=revision, replicas=self.fleet.spec.replicas + 1)
+            manifest["metadata"] |= {"uid": f"uid-{shard}", "namespace": "valkey"}
+            self.fake.put(f"{SETS}/sessions-s{shard}", manifest)
 
     def publish(self, member: Member, revision: str) -> None:
-        """The Pod of a server that runs, or of one that can't start."""
+        """Write the Pod of `member`: running, or waiting if `revision` is broken."""
         reason, message = self.broken(revision)
         if reason:
             stuck = waiting(reason, message)
-            # Who crashes has an address, at which nobody listens.
+            # A Pod in CrashLoopBackOff has an IP address, but nothing listens on it.
             address = self.fleet.servers[member].address if reason == "CrashLoopBackOff" else None
-            made = pod(member.shard, member.ordinal, revision=revision, podIP=address, containerStatuses=stuck)
+            manifest = pod(member.shard, member.ordinal, revision=revision, podIP=address, containerStatuses=stuck)
         else:
             address = self.fleet.directory()[member].address
-            made = pod(member.shard, member.ordinal, revision=revision, podIP=address)
-        made["spec"]["nodeName"] = self.nodes.get(str(member), made["spec"]["nodeName"])
-        self.fake.put(f"{PODS}/sessions-{member}", made)
+            manifest = pod(member.shard, member.ordinal, revision=revision, podIP=address)
+        manifest["spec"]["nodeName"] = self.nodes.get(str(member), manifest["spec"]["nodeName"])
+        self.fake.put(f"{PODS}/sessions-{member}", manifest)
 
     def scale(self, replicas: int) -> None:
-        """Has the first StatefulSet ask for so many members; those beyond go, with their servers."""
-        one = workload(0, replicas=replicas)
-        one["metadata"] |= {"uid": "uid-0", "namespace": "valkey"}
-        self.fake.put(f"{SETS}/sessions-s0", one)
+        """Scale the first StatefulSet to `replicas` Pods, and remove the surplus Pods and their servers."""
+        manifest = workload(0, replicas=replicas)
+        manifest["metadata"] |= {"uid": "uid-0", "namespace": "valkey"}
+        self.fake.put(f"{SETS}/sessions-s0", manifest)
         members = {member for member in self.fleet.spec.members if member.shard == 0}
         self.gone = {member for member in members if member.ordinal >= replicas}
         for member in self.gone:
@@ -67,11 +70,13 @@ class StatefulSets:
             self.fake.remove(f"{PODS}/sessions-{member}")
 
     def revisions(self) -> dict[str, str]:
-        """The revision of each Pod."""
+        """Return the revision of each Pod, by name."""
         pods: dict[str, Any] = {
-            path.rpartition("/")[2]: one for path, one in list(self.fake.objects.items()) if path.startswith(f"{PODS}/")
+            path.rpartition("/")[2]: manifest
+            for path, manifest in list(self.fake.objects.items())
+            if path.startswith(f"{PODS}/")
         }
-        return {name: one["metadata"]["labels"]["controller-revision-hash"] for name, one in pods.items()}
+        return {name: manifest["metadata"]["labels"]["controller-revision-hash"] for name, manifest in pods.items()}
 
     def __enter__(self) -> Self:
         self._thread = threading.Thread(target=self._run)

@@ -1,6 +1,6 @@
-"""A dataset with its Pods for the resource `PrimaryAssignment`: real servers, an API server in this process.
+"""Test environment for the `PrimaryAssignment` resource: real servers and an in-process API server.
 
-There is no DNS here, so an address is a server's name.
+There is no DNS here, so the IP address serves as the host name.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.kube import discovery, endpointslices, replication
 from valkeyctl.providers.failover import PrimaryAssignmentProvider
 
-PASSWORD = "very-secret-password"  # noqa: S105 - of these servers alone
+PASSWORD = "very-secret-password"  # noqa: S105 - only for the test servers
 SECRET = "/api/v1/namespaces/valkey/secrets/sessions-auth"  # noqa: S105 - a path
 STATUS = "/api/v1/namespaces/valkey/configmaps/sessions-status"
 DECLARED = "/api/v1/namespaces/valkey/configmaps/sessions-declared"
@@ -32,7 +32,7 @@ FIRST, SECOND, THIRD = (Member(0, ordinal) for ordinal in range(3))
 
 @dataclass
 class Stage:
-    """A dataset with its Pods, the resource's state, and who makes Pods anew."""
+    """A replication group with its Pods, the resource's outputs, and a simulated StatefulSet controller."""
 
     fake: FakeApi
     dataset: Dataset
@@ -61,9 +61,9 @@ class Stage:
         return checked.inputs
 
     def create(self, **more: Any) -> dict[str, Any]:
-        made = PrimaryAssignmentProvider().create(self.inputs(**more))
-        assert made.id == "valkey/sessions"
-        self.outs = made.outs or {}
+        result = PrimaryAssignmentProvider().create(self.inputs(**more))
+        assert result.id == "valkey/sessions"
+        self.outs = result.outs or {}
         return self.outs
 
     def update(self, **more: Any) -> dict[str, Any]:
@@ -74,7 +74,7 @@ class Stage:
         return PrimaryAssignmentProvider().diff("valkey/sessions", self.outs, self.inputs(**more)).changes
 
     def told(self, capsys: pytest.CaptureFixture[str], **more: Any) -> list[str]:
-        """What a preview says there is to do."""
+        """Run `diff`, and return the planned steps that the preview prints."""
         capsys.readouterr()
         self.changes(**more)
         return [line for line in capsys.readouterr().err.splitlines() if line.startswith("to do:")]
@@ -83,16 +83,16 @@ class Stage:
         return json.loads(self.fake.objects[STATUS]["data"]["done"])
 
     def behind(self, service: str) -> tuple[str, ...]:
-        """The Pods behind a Service."""
+        """Return the Pods that are the endpoints of a Service."""
         return endpointslices.members_in(self.fake.objects[f"{SLICES}/sessions-{service}"])
 
     def roles(self) -> dict[Member, str]:
-        """What each server calls itself."""
+        """Return the role that each server reports."""
         return {member: str(self.dataset.told(member)["role"]) for member in self.dataset.servers}
 
 
 def named_by_address(monkeypatch: pytest.MonkeyPatch, dataset: Dataset) -> None:
-    """Where nothing resolves the Pods' names."""
+    """Patch `pod_host` to return server IP addresses, because Pod DNS names do not resolve here."""
 
     def host(_instance: str, _namespace: str, pod: str) -> str:
         member = Member(0, int(pod.rpartition("-")[2]))
@@ -112,6 +112,6 @@ def staged(fake: FakeApi, monkeypatch: pytest.MonkeyPatch, replicas: int, line: 
         sets.declare("r1")
         for member in dataset.spec.members:
             sets.publish(member, "r1")
-        # While the servers that it starts are needed: they end with its thread.
+        # The controller thread must outlive the test: the servers that it starts are killed when the thread exits.
         with sets:
             yield Stage(fake, dataset, sets)
