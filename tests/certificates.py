@@ -14,12 +14,15 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from local.cluster.pki import alternative_name, key_usage
 
-#: Hours until they run out.
+#: Default remaining validity of a certificate, in hours.
 LONG = 30 * 24
 
 
 class Authority:
-    """Issues certificates under `folder`; `ca` is the file to trust."""
+    """A CA that writes the certificates it issues to `folder`.
+
+    `ca` is the path of the CA certificate. With `says_what_for=False`, that certificate has no key usage extension.
+    """
 
     def __init__(self, folder: Path, *, says_what_for: bool = True) -> None:
         folder.mkdir(parents=True, exist_ok=True)
@@ -40,16 +43,20 @@ class Authority:
     def pair(
         self, *names: str, hours: float = LONG, age_hours: float = 1, server_only: bool = False
     ) -> tuple[Path, Path]:
-        """Certificate and key for DNS names, addresses, or a client's name; in files called like the first of them.
+        """Issue a certificate, and return the paths of the certificate and its key.
 
-        It was issued `age_hours` ago. `server_only`: not to be shown by a client.
+        Args:
+            names: DNS names, IP addresses or a client name. The first is also the common name and the file name.
+            hours: Time from now until the certificate expires.
+            age_hours: Time since the certificate became valid.
+            server_only: Restrict the extended key usage to server authentication.
         """
         name = names[0]
         key = ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name[:64])])
         builder = self._builder(subject, key.public_key(), hours=hours, age_hours=age_hours)
         builder = builder.add_extension(
-            x509.SubjectAlternativeName([alternative_name(one) for one in names]), critical=False
+            x509.SubjectAlternativeName([alternative_name(entry) for entry in names]), critical=False
         )
         if server_only:
             usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])
@@ -65,13 +72,13 @@ class Authority:
         return cert_file, key_file
 
     def server(self, name: str) -> ssl.SSLContext:
-        """Settings of a server of that name."""
+        """Return a server-side TLS context with a new certificate for `name`."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(*self.pair(name))
         return context
 
     def secret(self, *names: str, **more: Any) -> dict[str, str]:
-        """What a Secret has for servers of these names."""
+        """Return the data of a TLS Secret with a new certificate for `names`. `more` is passed to `pair`."""
         certificate, key = self.pair(*names, **more)
         return {"ca.crt": self.ca.read_text(), "tls.crt": certificate.read_text(), "tls.key": key.read_text()}
 
@@ -87,6 +94,6 @@ class Authority:
             .serial_number(x509.random_serial_number())
             .not_valid_before(now - datetime.timedelta(hours=age_hours))
             .not_valid_after(now + datetime.timedelta(hours=hours))
-            # Without it, clients on newer versions of Python refuse it.
+            # Newer Python versions reject a certificate without this extension.
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
         )

@@ -1,4 +1,4 @@
-"""Something that goes on beside a test, in a thread of its own, until the block is over."""
+"""Base class for work that runs in a thread alongside a test."""
 
 from __future__ import annotations
 
@@ -8,14 +8,15 @@ from typing import Self
 
 
 class Background:
-    """A context manager; what it does is `_run`, which looks at `_ending`.
+    """A context manager that runs `_run` in a thread. Subclasses must return from it once `_ending` is set.
 
-    What that raises fails the block: a writer that has ended early loses no write, and proves nothing.
+    An exception in the thread is re-raised on exit. Otherwise a writer that crashed early would report no lost writes,
+    and the test would pass without proving anything.
     """
 
     def __init__(self) -> None:
         self._ending = threading.Event()
-        self._thread = threading.Thread(target=self._run_to_the_end)
+        self._thread = threading.Thread(target=self._run_and_record_error)
         self._error: Exception | None = None
 
     def __enter__(self) -> Self:
@@ -30,7 +31,7 @@ class Background:
         if self._error is not None and error is None:
             raise self._error
 
-    def _run_to_the_end(self) -> None:
+    def _run_and_record_error(self) -> None:
         try:
             self._run()
         except Exception as error:

@@ -1,4 +1,4 @@
-"""Fixtures of the tests against real servers."""
+"""Fixtures for tests against real Valkey servers."""
 
 from __future__ import annotations
 
@@ -12,5 +12,5 @@ __all__ = ["fake"]
 
 @pytest.fixture(params=LINES)
 def line(request: pytest.FixtureRequest) -> str:
-    """The release line of the servers: each test that asks for it runs on every supported one."""
+    """Run the test once for each supported minor version of Valkey."""
     return str(request.param)

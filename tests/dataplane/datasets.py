@@ -1,6 +1,6 @@
-"""Real servers of one dataset, and what the tests do with them: converge, go step by step, write, and judge.
+"""A replication group of real Valkey servers, with helpers to reconcile it, write to it and check it.
 
-There is no DNS here, so an address is a server's name, and stays when it starts again, as a Pod's name does.
+There is no DNS here, so the IP address serves as the host name. Like a Pod name, it survives a restart.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ DEADLINE_S = 30.0
 SETTLE_S, TIMEOUT_S = 0.3, 1.0
 FIRST, SECOND, THIRD = (Member(0, ordinal) for ordinal in range(3))
 NOBODY = "127.0.0.1"
-"""Where nobody listens. Whom a server follows that is told nothing yet, lest it take writes."""
+"""An address where no server listens. A new server replicates from it so that it accepts no writes."""
 
 
 @dataclass
 class Dataset:
-    """The servers of one dataset. A context manager."""
+    """The servers of one replication group. As a context manager, it kills them and deletes their files on exit."""
 
     spec: ReplicationSpec
     line: str
@@ -53,11 +53,11 @@ class Dataset:
 
     @property
     def dialer(self) -> DirectDialer:
-        """Connects to the servers."""
+        """Return a dialer that authenticates with `login`, or else with `password`."""
         return DirectDialer(self.login or Credentials(password=self.password))
 
     def directory(self) -> Mapping[Member, Endpoint]:
-        """The endpoints of the servers that run now."""
+        """Return the endpoints of the running servers."""
         return {
             member: Endpoint(member, pod_name(self.spec.instance, member), server.host, server.address, PORT)
             for member, server in self.servers.items()
@@ -65,7 +65,7 @@ class Dataset:
         }
 
     def start(self, *members: Member, replicaof: str | None = NOBODY) -> None:
-        """Start fresh servers for these members (all when none is named); with no `replicaof` as primaries."""
+        """Start empty servers for `members` (default: all). With `replicaof=None`, they start as primaries."""
         wanted = members or self.spec.members
         for member in wanted:
             address = self.servers[member].address if member in self.servers else new_address()
@@ -81,66 +81,66 @@ class Dataset:
             self.servers[member].await_answer()
 
     def kill(self, *members: Member) -> None:
-        """End servers at once, as kill -9 does."""
+        """Kill the servers of `members` simultaneously with SIGKILL."""
         kill_at_once([self.servers[member] for member in members])
 
     def resume(self, *members: Member) -> None:
-        """Start stopped servers on their disks again."""
+        """Restart stopped servers on their existing data, and wait until they respond."""
         for member in members:
             self.servers[member].start()
         for member in members:
             self.servers[member].await_answer()
 
     def client(self, member: Member) -> valkey.Valkey:
-        """A client of a member's server."""
+        """Return a new client for the server of `member`."""
         return self.servers[member].client()
 
     def ask(self, member: Member, *command: str | int) -> object:
-        """One command to a member's server."""
+        """Run one command on the server of `member`, and return the reply."""
         with self.client(member) as client:
             return client.execute_command(*command)
 
     def told(self, member: Member) -> Mapping[str, object]:
-        """What a server says of its replication, in its own words."""
+        """Return the parsed `INFO replication` of `member`."""
         with self.client(member) as client:
-            said: Mapping[str, object] = client.info("replication")
-            return said
+            info: Mapping[str, object] = client.info("replication")
+            return info
 
     def refusals(self, member: Member) -> list[str]:
-        """The commands that a server refused somebody for want of a right, as rights are spelled."""
+        """Return the commands that `ACL LOG` lists as denied, named as in ACL rules."""
         with self.client(member) as client:
             entries: list[Mapping[str, str]] = client.acl_log()
             return [entry["object"] for entry in entries if entry["reason"] == "command"]
 
     def follow(self, member: Member, other: Member) -> None:
-        """By hand: have a server follow another."""
+        """Make `member` replicate from `other` with a manual `REPLICAOF`."""
         self.ask(member, "REPLICAOF", self.servers[other].host, PORT)
 
     def await_link(self, member: Member, *, to: Member) -> None:
-        """Return once a replica is linked to another member."""
+        """Wait until the replication link from `member` to `to` is up."""
         deadline = time.monotonic() + READY_S
         while True:
-            said = self.told(member)
-            if said.get("master_link_status") == "up" and said["master_host"] == self.servers[to].host:
+            info = self.told(member)
+            if info.get("master_link_status") == "up" and info["master_host"] == self.servers[to].host:
                 return
-            assert time.monotonic() < deadline, said
+            assert time.monotonic() < deadline, info
             time.sleep(0.02)
 
     def await_listing(self, member: Member, replica: Member) -> None:
-        """Return once a primary calls a replica online, which is when that has told how far it is."""
+        """Wait until the primary `member` lists `replica` as online, i.e. the replica has reported its offset."""
         deadline, host = time.monotonic() + READY_S, self.servers[replica].host
         while f"ip={host},port={PORT},state=online" not in str(self.raw(member)):
             assert time.monotonic() < deadline
             time.sleep(0.02)
 
     def raw(self, member: Member) -> object:
-        """What a server says of its replication, as it says it."""
+        """Return the unparsed `INFO replication` of `member`."""
         with self.client(member) as client:
             client.response_callbacks.clear()
             return client.execute_command("INFO", "replication")
 
     def write(self, member: Member, name: str, count: int = 20) -> dict[str, str]:
-        """Write keys to a primary, acknowledged by each of its replicas; what was written."""
+        """Write `count` keys to a primary, wait until all its replicas acknowledge them, and return them."""
         keys = {f"{name}:{number}": str(number) for number in range(count)}
         with self.client(member) as client:
             for key, value in keys.items():
@@ -150,7 +150,7 @@ class Dataset:
         return keys
 
     def holds(self, member: Member, keys: Mapping[str, str]) -> bool:
-        """Whether a server has all these keys."""
+        """Return whether the server of `member` has all `keys` with the given values."""
         with self.client(member) as client:
             return client.mget(list(keys)) == list(keys.values())
 
@@ -166,12 +166,12 @@ class Dataset:
 
 
 def spec_of(replicas: int, **fields: object) -> ReplicationSpec:
-    """A specification; members that are gone are given up soon."""
+    """Return a spec with a short timeout for missing members."""
     return ReplicationSpec("t", replicas, **{"patience_s": 0.3, **fields})  # type: ignore[arg-type]
 
 
 def run(dataset: Dataset, spec: ReplicationSpec | None = None, told: Told | None = None) -> ReplicationView:
-    """Converge a dataset to its specification, or to another."""
+    """Reconcile the replication group to `spec` (default: its own), and return the final observed state."""
     return converge(
         spec or dataset.spec,
         dataset.directory,
@@ -184,31 +184,31 @@ def run(dataset: Dataset, spec: ReplicationSpec | None = None, told: Told | None
 
 
 def look(dataset: Dataset, spec: ReplicationSpec | None = None) -> ReplicationView:
-    """One observation; whoever is frozen is given up soon."""
+    """Observe the replication group once, with a short timeout so that a frozen server does not stall the test."""
     return observe(spec or dataset.spec, dataset.directory(), dataset.dialer, timeout_s=TIMEOUT_S)
 
 
 def what_next(dataset: Dataset, spec: ReplicationSpec | None = None) -> Plan[Action]:
-    """What the planner says to what is there now."""
+    """Return the plan for the current state."""
     return plan(spec or dataset.spec, look(dataset, spec))
 
 
 def run_fresh(dataset: Dataset) -> ReplicationView:
-    """Start a dataset's servers and form it."""
+    """Start the servers and form the replication group."""
     dataset.start()
     return run(dataset)
 
 
 def take_steps(dataset: Dataset, count: int, spec: ReplicationSpec | None = None) -> int:
-    """Take the first `count` steps one by one, each planned anew; returns how many there were before all was done."""
+    """Apply up to `count` steps, with a new plan before each. Return the number of steps applied."""
     taken, deadline = 0, time.monotonic() + DEADLINE_S
     while taken < count:
-        what = what_next(dataset, spec)
-        if not isinstance(what, Round):
+        next_plan = what_next(dataset, spec)
+        if not isinstance(next_plan, Round):
             break
-        assert time.monotonic() < deadline, what.describe()
-        if what.actions:
-            apply(what.actions[0], dataset.directory(), dataset.dialer)
+        assert time.monotonic() < deadline, next_plan.describe()
+        if next_plan.actions:
+            apply(next_plan.actions[0], dataset.directory(), dataset.dialer)
             taken += 1
         else:
             time.sleep(0.02)
@@ -216,7 +216,7 @@ def take_steps(dataset: Dataset, count: int, spec: ReplicationSpec | None = None
 
 
 def blocked(dataset: Dataset, spec: ReplicationSpec | None = None) -> errors.Blocked:
-    """Converge, expecting that a person is needed; the error."""
+    """Reconcile, expecting a state that needs manual intervention, and return the `Blocked` error."""
     try:
         run(dataset, spec)
     except errors.Blocked as error:
@@ -225,62 +225,66 @@ def blocked(dataset: Dataset, spec: ReplicationSpec | None = None) -> errors.Blo
 
 
 def primary_of(dataset: Dataset, view: ReplicationView, spec: ReplicationSpec | None = None) -> Member:
-    """The primary; the dataset is in the declared state, as every server itself says in its own words."""
+    """Assert that the group is ready according to both the status report and `INFO`, and return its primary."""
     spec = spec or dataset.spec
-    found = report(spec, view)
-    assert found.phase is Phase.READY, found.conditions
-    assert [str(each.status) for each in found.conditions] == ["True"] * len(found.conditions)
+    status = report(spec, view)
+    assert status.phase is Phase.READY, status.conditions
+    assert [str(condition.status) for condition in status.conditions] == ["True"] * len(status.conditions)
     primaries = [member for member in dataset.directory() if dataset.told(member)["role"] == "master"]
     assert len(primaries) == 1
     (primary,) = primaries
-    assert found.primary == pod_name(spec.instance, primary)
+    assert status.primary == pod_name(spec.instance, primary)
     for member in set(spec.members) - {primary}:
-        said = dataset.told(member)
-        assert (said["role"], said["master_link_status"]) == ("slave", "up")
-        assert said["master_host"] == dataset.servers[primary].host
+        info = dataset.told(member)
+        assert (info["role"], info["master_link_status"]) == ("slave", "up")
+        assert info["master_host"] == dataset.servers[primary].host
     return primary
 
 
 class Servers(Protocol):
-    """What a writer has to know of a dataset: a `PrimaryAssignment`, or one with agents."""
+    """The interface that `Writer` needs from a replication group, with or without agents."""
 
     @property
     def servers(self) -> Mapping[Member, object]:
-        """Those to write to, by member."""
+        """Return the servers to write to, by member."""
         ...
 
     def client(self, member: Member) -> valkey.Valkey:
-        """A client of a member's server."""
+        """Return a new client for the server of `member`."""
         ...
 
 
 class Writer(Background):
-    """Writes to whichever member is the primary, each write acknowledged by a replica too (WAIT 1) where it says so.
+    """A background client that writes continuously to the current primary.
 
-    `acknowledged` are the keys with their values; `longest_gap_s` is how long there was no acknowledgement at most.
+    With `wait`, a write counts as acknowledged only after `WAIT 1` confirms that a replica has it.
+
+    Attributes:
+        acknowledged: The acknowledged keys and their values.
+        longest_gap_s: The longest interval between two acknowledgments.
     """
 
     def __init__(self, dataset: Servers, *, wait: bool = False) -> None:
         super().__init__()
         self._dataset = dataset
         self._wait = wait
-        self._begun = threading.Event()
+        self._first_write = threading.Event()
         self.acknowledged: dict[str, str] = {}
         self.longest_gap_s = 0.0
 
     def __enter__(self) -> Self:
         super().__enter__()
-        assert self._begun.wait(20), "the first write was never acknowledged"
+        assert self._first_write.wait(20), "the first write was never acknowledged"
         return self
 
     def lost(self, primary: Member) -> list[str]:
-        """The acknowledged writes that the primary has no more."""
+        """Return the acknowledged keys whose value is missing or different on `primary`."""
         with self._dataset.client(primary) as client:
-            found = client.mget(list(self.acknowledged))
-        return [key for key, value in zip(self.acknowledged, found, strict=True) if value != self.acknowledged[key]]
+            values = client.mget(list(self.acknowledged))
+        return [key for key, value in zip(self.acknowledged, values, strict=True) if value != self.acknowledged[key]]
 
     def await_more(self, count: int = 50) -> None:
-        """Return once so many more writes have been acknowledged."""
+        """Wait until `count` more writes are acknowledged."""
         wanted, deadline = len(self.acknowledged) + count, time.monotonic() + READY_S
         while len(self.acknowledged) < wanted:
             assert time.monotonic() < deadline, "nothing is acknowledged any more"
@@ -303,7 +307,7 @@ class Writer(Background):
                         now = time.monotonic()
                         self.longest_gap_s, last = max(self.longest_gap_s, now - last if self.acknowledged else 0), now
                         self.acknowledged[key] = value
-                        self._begun.set()
+                        self._first_write.set()
                         time.sleep(0.001)
             except valkey.ValkeyError:
                 time.sleep(0.002)

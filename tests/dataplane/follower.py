@@ -1,4 +1,4 @@
-"""A cluster client that writes while slots move: what was acknowledged, and every error that it saw."""
+"""A cluster client that writes during slot migrations, and records acknowledged writes and all errors."""
 
 from __future__ import annotations
 
@@ -18,55 +18,55 @@ MOST_REDIRECTIONS = 8
 
 
 class Follower:
-    """A client that does what the protocol asks of one: it follows MOVED and remembers it, follows ASK once, and asks
-    another node where one that it remembers has gone.
+    """A minimal client that implements the cluster redirection protocol.
 
-    By hand, since libraries differ in what they make of an ASK to a node that they haven't heard of.
+    It follows and caches `MOVED`, follows `ASK` once, and falls back to the seed node when a cached node is gone. It is
+    written by hand because client libraries differ in how they handle an `ASK` to an unknown node.
     """
 
     def __init__(self, fleet: Fleet) -> None:
         self._password = fleet.password
-        self._first = next(iter(fleet.directory().values())).address
+        self._seed = next(iter(fleet.directory().values())).address
         self._owners: dict[int, str] = {}
         self._clients: dict[str, valkey.Valkey] = {}
-        self._answered = self._first
+        self._last_address = self._seed
 
     def ask(self, command: str, key: str, *words: str) -> object:
-        """One command with one key; raises what isn't a redirection."""
+        """Run a single-key command, following redirections. Raises any other error."""
         slot = key_slot(key.encode())
-        address, asking = self._owners.get(slot, self._first), False
-        told: list[str] = []
+        address, asking = self._owners.get(slot, self._seed), False
+        redirections: list[str] = []
         for _ in range(MOST_REDIRECTIONS):
             try:
-                self._answered = address
-                return self._at(address, command, key, *words, asking=asking)
+                self._last_address = address
+                return self._execute(address, command, key, *words, asking=asking)
             except valkey.ConnectionError:
-                # It has left, and may have been the last that this client knew of the slot.
+                # The node may have left the cluster while this client still cached it as the slot owner.
                 self._clients.pop(address, None)
                 if address not in self._owners.values():
                     raise
                 self._owners = {slot: owner for slot, owner in self._owners.items() if owner != address}
-                address, asking = self._first, False
+                address, asking = self._seed, False
             except valkey.ResponseError as error:
-                kind, _, where = str(error).partition(" ")
-                told.append(f"{address}: {error}")
+                kind, _, target = str(error).partition(" ")
+                redirections.append(f"{address}: {error}")
                 if kind in ("MOVED", "ASK"):
-                    address, asking = where.split(" ")[1].rpartition(":")[0], kind == "ASK"
+                    address, asking = target.split(" ")[1].rpartition(":")[0], kind == "ASK"
                     if not asking:
                         self._owners[slot] = address
                 elif kind == "CLUSTERDOWN" and self._owners.get(slot) == address:
-                    # As clients do whose table is too old: it may have left.
+                    # The cached owner may have left the cluster. Drop it, as clients do with a stale slot map.
                     del self._owners[slot]
-                    address, asking = self._first, False
+                    address, asking = self._seed, False
                 else:
                     raise
-        raise AssertionError(f"{MOST_REDIRECTIONS} redirections: {told}")
+        raise AssertionError(f"{MOST_REDIRECTIONS} redirections: {redirections}")
 
     def ask_again(self, *words: str) -> object:
-        """Another command on the connection that answered last."""
-        return self._at(self._answered, *words, asking=False)
+        """Run another command on the connection that replied last."""
+        return self._execute(self._last_address, *words, asking=False)
 
-    def _at(self, address: str, *words: str, asking: bool) -> object:
+    def _execute(self, address: str, *words: str, asking: bool) -> object:
         if address not in self._clients:
             self._clients[address] = valkey.Valkey(
                 host=address,
@@ -82,16 +82,21 @@ class Follower:
         return client.execute_command(*words)
 
     def close(self) -> None:
-        """Hang up."""
+        """Close all connections."""
         for client in self._clients.values():
             client.close()
 
 
 @dataclass
 class Written:
-    """Keys with the value that was acknowledged last, those that were deleted, and what went wrong.
+    """The outcome of `writing`.
 
-    `gap_s`: the longest that one of them took.
+    Attributes:
+        keys: The last acknowledged value of each key.
+        deleted: The keys whose last acknowledged command was `DEL`.
+        errors: One line per failed command.
+        count: The number of acknowledged commands.
+        gap_s: The duration of the slowest command.
     """
 
     keys: dict[str, str] = field(default_factory=dict[str, str])
@@ -103,7 +108,7 @@ class Written:
 
 @contextmanager
 def writing(fleet: Fleet, spread: int = 400) -> Iterator[Written]:
-    """Write, overwrite and delete keys all over the slots for as long as the block runs, following redirections."""
+    """Write, overwrite and delete `spread` keys across all slots in a thread while the block runs."""
     written, stop = Written(), threading.Event()
     client = Follower(fleet)
 
@@ -122,7 +127,7 @@ def writing(fleet: Fleet, spread: int = 400) -> Iterator[Written]:
                     written.keys[key] = value
                     written.deleted.discard(key)
                 written.count += 1
-            except Exception as error:  # noqa: BLE001  (whatever a client sees is what is asked for)
+            except Exception as error:  # noqa: BLE001  (the test must record every client error)
                 written.errors.append(f"{key}: {type(error).__name__}: {error}")
             written.gap_s = max(written.gap_s, time.monotonic() - began)
             time.sleep(PAUSE_S)

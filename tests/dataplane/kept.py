@@ -1,4 +1,4 @@
-"""What clients of a cluster were told: writes that look after what has become of them."""
+"""Tracking of cluster writes, to verify that no acknowledged write is lost."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ WAIT_MS = 500
 
 @dataclass
 class Kept:
-    """For each key the values that it may have; None is no value.
+    """A record of the values that each key may have. None means that the key is absent.
 
-    There is one of them as soon as a write was acknowledged by a server in whose place nobody can be elected that lacks
-    it. While that isn't sure, the former ones count as well: servers copy what they have acknowledged a moment later.
+    Replication is asynchronous, so a failover can undo an acknowledged write. A new value therefore replaces the
+    earlier ones only if a replica confirmed it or the primary has no replica. Otherwise all of them remain allowed.
     """
 
     fleet: Fleet
@@ -27,7 +27,7 @@ class Kept:
     count: int = 0
 
     def write(self, keys: Sequence[str], *, delete: bool = False) -> None:
-        """Give keys new values, or delete them, as far as they are served."""
+        """Set `keys` to new values, or delete them. A write that fails may or may not have taken effect."""
         client = Follower(self.fleet)
         try:
             for key in keys:
@@ -37,24 +37,24 @@ class Kept:
             client.close()
 
     def check(self) -> None:
-        """Every key has a value that it may have; from now on it may have no other."""
-        found = scenes.read(self.fleet, list(self.values))
-        wrong = {key: (found[key], allowed) for key, allowed in self.values.items() if found[key] not in allowed}
+        """Assert that every key has an allowed value. From then on, only that value is allowed."""
+        actual = scenes.read(self.fleet, list(self.values))
+        wrong = {key: (actual[key], allowed) for key, allowed in self.values.items() if actual[key] not in allowed}
         assert not wrong, "keys with another value than was acknowledged"
-        self.values = {key: {value} for key, value in found.items()}
+        self.values = {key: {value} for key, value in actual.items()}
 
     def _write(self, client: Follower, key: str, value: str | None) -> None:
-        former = self.values.get(key, {None})
+        previous = self.values.get(key, {None})
         command = ("DEL", key) if value is None else ("SET", key, value)
         try:
             client.ask(*command)
-            sure = self._has_copies(client)
+            durable = self._survives_failover(client)
         except (valkey.ValkeyError, AssertionError, OSError):
-            sure = False
-        self.values[key] = {value} if sure else former | {value}
+            durable = False
+        self.values[key] = {value} if durable else previous | {value}
 
-    def _has_copies(self, client: Follower) -> bool:
-        """Whether whoever may be elected in the place of the server that answered last has what it has."""
+    def _survives_failover(self, client: Follower) -> bool:
+        """Return whether the last write survives a failover: a replica confirmed it, or there is no replica."""
         if int(str(client.ask_again("WAIT", "1", str(WAIT_MS)))) > 0:
             return True
         primary_id = client.ask_again("CLUSTER", "MYID")

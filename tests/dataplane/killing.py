@@ -1,4 +1,4 @@
-"""Ends an `up` right after one of its steps, as a kill does: nothing that handles errors gets a turn."""
+"""Simulation of a `pulumi up` that is killed right after a step, so that no error handler runs."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ from typing import Any
 
 
 class Killed(BaseException):
-    """No error of the product's, nor one that anybody catches."""
+    """The simulated kill. It derives from `BaseException`, so `except Exception` does not catch it."""
 
 
 @dataclass
 class Killer:
-    """Counts steps, and ends a run after so many of them. `steps`: those of the last run."""
+    """A step counter that aborts a run after a given number of steps. `steps` lists those of the last run."""
 
     steps: list[str] = field(default_factory=list[str])
     _after: int | None = None
 
     def step(self, name: str) -> None:
-        """One more was taken."""
+        """Record a step, and raise `Killed` at the limit. Does nothing outside `kills`."""
         if self._after is None:
             return
         self.steps.append(name)
@@ -27,7 +27,7 @@ class Killer:
             raise Killed
 
     def counting(self, function: Callable[..., Any]) -> Callable[..., Any]:
-        """The same function, each call of which is a step."""
+        """Wrap `function` so that each completed call counts as a step."""
 
         def counted(*arguments: Any, **named: Any) -> Any:
             result = function(*arguments, **named)
@@ -37,7 +37,7 @@ class Killer:
         return counted
 
     def kills(self, run: Callable[[], object], *, after: int) -> bool:
-        """Runs it; False where it came to its end with fewer steps."""
+        """Call `run` and abort it after `after` steps. Return False if it finished in fewer steps."""
         self.steps, self._after = [], after
         try:
             run()

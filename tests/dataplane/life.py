@@ -1,4 +1,4 @@
-"""A cluster through its life: formed, declared otherwise, disturbed, converged in part and as a whole, and checked."""
+"""Lifecycle driver for a real cluster: formation, scaling, faults, partial and full reconciles, and checks."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ from valkeyctl.dataplane.plan import Done
 from valkeyctl.dataplane.slots import SLOTS, SlotSet, planned_layout, union
 from valkeyctl.dataplane.view import Role, View
 
-#: What a server has acknowledged is on its disk, so that one that is killed comes back with all of it.
+#: Every acknowledged write is fsynced to the AOF, so a killed server restarts with all of its data.
 DURABLE = {"appendonly": "yes", "appendfsync": "always"}
 CONVERGE_S, BANNED_CONVERGE_S = 120.0, 10.0
 REST_S = 10.0
 IDLE_S = 1.5
-"""A converge that is to end after some steps also ends when nothing was to be done for so long."""
+"""A partial reconcile ends early if no step was due for this many seconds."""
 
 
 def declared(shards: int, former: Spec | None = None, method: str = "auto") -> Spec:
-    """A formed instance of so many shards with a replica each; slots stay where they are in a former one."""
+    """Return the spec of a formed cluster with one replica per shard. The slot layout is derived from `former`."""
     return Spec(
         "t",
         shards,
@@ -45,7 +45,14 @@ def declared(shards: int, former: Spec | None = None, method: str = "auto") -> S
 
 
 class Life:
-    """See the module. `tale` tells all that has happened, line by line; `broken` says that a converge failed."""
+    """A running cluster under test.
+
+    Attributes:
+        tale: The history of operations, one per line, for failure reports.
+        broken: Whether the last full reconcile failed.
+        faults: The fault injector.
+        kept: The values that each written key may have.
+    """
 
     def __init__(self, line: str, shards: int, method: str = "auto") -> None:
         self.tale: list[str] = [f"{shards} shards of {line}"]
@@ -58,17 +65,17 @@ class Life:
         self._fleet.spec = declared(shards, self._fleet.spec)
 
     def end(self) -> None:
-        """Its servers end, and their disks go."""
+        """Kill the servers and delete their data."""
         self._fleet.__exit__(None, None, None)
 
     def write(self, keys: list[str], *, delete: bool = False) -> None:
-        """Clients write, or delete."""
+        """Write or delete `keys`, if any server is running."""
         if self._fleet.directory():
             self.tale.append(f"{'delete' if delete else 'write'} {', '.join(keys)}")
             self.kept.write(keys, delete=delete)
 
     def declare(self, shards: int) -> None:
-        """Another number of shards: new servers run, and those that aren't declared any more still do."""
+        """Change the desired shard count. New servers start; surplus servers keep running and are marked as leaving."""
         self.tale.append(f"declare {shards} shards")
         spec = declared(shards, self._fleet.spec)
         self._fleet.spec = spec
@@ -78,50 +85,50 @@ class Life:
         self._fleet.spec = replace(spec, leaving=tuple(sorted(set(self._fleet.servers) - set(spec.members))))
 
     def converge_partly(self, most: int) -> None:
-        """A converge that ends after so many steps, each planned anew."""
+        """Apply up to `most` steps, with a new plan before each, like a reconcile that is interrupted."""
         self.tale.append(f"take {most} steps")
         taken_at: dict[object, float] = {}
-        called_for_since: dict[object, float] = {}
-        taken, idle_since, freshness = 0, time.monotonic(), NewNodeTracker(pings_take_s(self._fleet.spec))
+        planned_since: dict[object, float] = {}
+        taken, idle_since, tracker = 0, time.monotonic(), NewNodeTracker(pings_take_s(self._fleet.spec))
         while taken < most and time.monotonic() - idle_since < IDLE_S:
-            what = plan(self._fleet.spec, View(freshness.mark(self._look().outcomes)))
+            next_plan = plan(self._fleet.spec, View(tracker.mark(self._observe().outcomes)))
             now = time.monotonic()
-            actions = what.actions if isinstance(what, Steps) else ()
-            called_for_since = {a: called_for_since.get(a, now) for a in actions}
-            sure = [a for a in actions if now - called_for_since[a] >= a.sure_in_s]
-            due = [a for a in sure if now - taken_at.get(a, float("-inf")) >= a.settles_in_s]
+            actions = next_plan.actions if isinstance(next_plan, Steps) else ()
+            planned_since = {a: planned_since.get(a, now) for a in actions}
+            confirmed = [a for a in actions if now - planned_since[a] >= a.sure_in_s]
+            due = [a for a in confirmed if now - taken_at.get(a, float("-inf")) >= a.settles_in_s]
             if not due:
                 time.sleep(0.05)
                 continue
-            step, said = due[0], ""
+            step, failure = due[0], ""
             taken_at[step], idle_since, taken = now, now, taken + 1
             try:
                 apply(step, self._fleet.directory(), self._fleet.dialer)
             except errors.ValkeyctlError as error:
-                said = f" ({error})"
-            self.tale.append(f"  {step.describe()}{said}")
+                failure = f" ({error})"
+            self.tale.append(f"  {step.describe()}{failure}")
 
     def converge(self, *, with_all: bool = True) -> None:
-        """A whole converge, and what has to be true after it.
+        """Restart killed servers, run a full reconcile, and check the invariants.
 
-        Where not `with_all`, members that leave and were killed stay away, if another one of their shard answers.
+        With `with_all=False`, a killed member that is leaving stays down if another member of its shard is running.
         """
         self.broken = True
         try:
             self._converge(with_all=with_all)
         except BaseException as error:
-            error.add_note("\n".join([*self.tale, "", *self._tables()]))
+            error.add_note("\n".join([*self.tale, "", *self._node_tables()]))
             raise
         self.broken = False
 
     def _converge(self, *, with_all: bool) -> None:
         spec = self._fleet.spec
-        alone = {s for s in spec.leaving_shards if not any(map(self.faults.is_up, spec.shard_members(s)))}
+        down_shards = {s for s in spec.leaving_shards if not any(map(self.faults.is_up, spec.shard_members(s)))}
         servers = sorted(self._fleet.servers)
-        self.faults.resume([m for m in servers if with_all or m not in spec.leaving or m.shard in alone])
+        self.faults.resume([m for m in servers if with_all or m not in spec.leaving or m.shard in down_shards])
         self.tale.append("converge")
         while time.monotonic() < self.faults.banned_until:
-            # What is right now isn't a moment later: somebody still tells the others whom to forget.
+            # While a `CLUSTER FORGET` ban is still gossiped, nodes may forget a peer again right after a reconcile.
             with suppress(errors.ValkeyctlError):
                 scenes.run(self._fleet, deadline_s=BANNED_CONVERGE_S)
             time.sleep(1.0)
@@ -130,19 +137,19 @@ class Life:
         for member in spec.leaving:
             self._fleet.servers.pop(member).kill()
         self._fleet.spec = replace(spec, leaving=())
-        self._check(self._at_rest())
+        self._check(self._await_stable())
         self.faults.all_is_right()
 
     def _check(self, view: View) -> None:
-        """All slots covered evenly, each by one owner to everybody; replicas in sync; no key lost."""
+        """Assert that slots are covered evenly, all nodes agree on owners, replicas are in sync and no key is lost."""
         owned = {node.node_id: node.slots for node in view.nodes.values() if node.slots}
         sizes = [len(slots) for slots in owned.values()]
         assert union(owned.values()) == SlotSet.all()
         assert sum(sizes) == SLOTS
         assert max(sizes) - min(sizes) <= 1
         for node in view.nodes.values():
-            told = {peer.node_id: peer.slots for peer in node.peers.values() if peer.slots}
-            assert told | ({node.node_id: node.slots} if node.slots else {}) == owned, str(node.member)
+            peer_slots = {peer.node_id: peer.slots for peer in node.peers.values() if peer.slots}
+            assert peer_slots | ({node.node_id: node.slots} if node.slots else {}) == owned, str(node.member)
             if node.role is Role.REPLICA:
                 primary = view.nodes[view.member_of_id[node.primary_id]]
                 assert primary.member.shard == node.member.shard
@@ -150,25 +157,25 @@ class Life:
                 assert node.keys == primary.keys
         self.kept.check()
 
-    def _at_rest(self) -> View:
-        """A look that shows that nothing is left to do. Links may fail for a moment; servers see to that themselves."""
+    def _await_stable(self) -> View:
+        """Return an observed state that needs no steps, waiting out link failures that the servers repair."""
         deadline = time.monotonic() + REST_S
-        while (what := plan(self._fleet.spec, view := self._look())) != Done():
-            assert isinstance(what, Steps), what
-            assert not what.actions, what.describe()
-            assert time.monotonic() < deadline, what.describe()
+        while (next_plan := plan(self._fleet.spec, view := self._observe())) != Done():
+            assert isinstance(next_plan, Steps), next_plan
+            assert not next_plan.actions, next_plan.describe()
+            assert time.monotonic() < deadline, next_plan.describe()
             time.sleep(0.1)
         return view
 
-    def _look(self) -> View:
+    def _observe(self) -> View:
         return scenes.look(self._fleet)
 
-    def _tables(self) -> list[str]:
-        """What each server says of the others, for who has to find out why a converge failed."""
-        told: list[str] = []
+    def _node_tables(self) -> list[str]:
+        """Return `CLUSTER NODES` of every running server, for diagnosing a failed reconcile."""
+        lines: list[str] = []
         for member in sorted(self._fleet.directory()):
             try:
-                told += [f"{member} says:", str(self._fleet.ask(member, "CLUSTER", "NODES"))]
+                lines += [f"{member} says:", str(self._fleet.ask(member, "CLUSTER", "NODES"))]
             except (valkey.ValkeyError, OSError) as error:
-                told.append(f"{member}: {error}")
-        return told
+                lines.append(f"{member}: {error}")
+        return lines

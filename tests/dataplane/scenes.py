@@ -1,4 +1,4 @@
-"""What the tests do with a fleet: converge it, go step by step, write and read keys, and judge it from outside."""
+"""Helpers to reconcile a `Fleet` fully or step by step, write and read keys, and check the cluster."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
 from valkeyctl.dataplane.view import NodeView, View
 
-#: It takes seconds; where many tests run on a slow machine, half a minute.
+#: A reconcile takes seconds, or up to half a minute on a loaded machine.
 DEADLINE_S = 90.0
-# Commands that change nothing; whatever else a server counts, somebody wrote.
+# Read-only commands. Any other command that a client sends counts as a modification.
 READS = {"info", "ping", "hello", "auth", "select", "config|get"} | {
     f"cluster|{word}" for word in ("nodes", "info", "myid", "getslotmigrations")
 }
@@ -33,18 +33,18 @@ BETWEEN_SERVERS = {"replconf", "psync", "ping", "auth"}
 
 
 def spec_of(shards: int, replicas: int, **fields: object) -> Spec:
-    """A specification with the layout that the planner gives a new instance."""
+    """Return a spec with the slot layout of a new cluster."""
     return Spec("t", shards, replicas, planned_layout(shards), **fields)  # type: ignore[arg-type]
 
 
 def other_spec(shards: int, replicas: int) -> Spec:
-    """The specification of another instance."""
+    """Return the spec of a second instance with a different name."""
     return Spec("u", shards, replicas, planned_layout(shards))
 
 
 @dataclass
 class Told:
-    """What a converge told while it ran."""
+    """A progress callback that records the reports of a reconcile."""
 
     lines: list[Progress] = field(default_factory=list[Progress])
 
@@ -53,7 +53,7 @@ class Told:
 
     @property
     def done(self) -> tuple[str, ...]:
-        """The steps that were done, as they were told."""
+        """Return the descriptions of the completed steps from the last report."""
         return self.lines[-1].done if self.lines else ()
 
 
@@ -65,7 +65,7 @@ def run(
     deadline_s: float = DEADLINE_S,
     may_go_on: Callable[[], None] = lambda: None,
 ) -> View:
-    """Converge a fleet to its specification, or to another; as with `up`, the time counts anew while slots arrive."""
+    """Reconcile to `spec` (default: the fleet's). As in `pulumi up`, migration progress extends the deadline."""
     return converge(
         spec or fleet.spec,
         fleet.directory,
@@ -78,29 +78,29 @@ def run(
 
 
 def run_fresh(fleet: Fleet) -> View:
-    """Start a fleet's servers and form it."""
+    """Start the servers and form the cluster."""
     fleet.start()
     return run(fleet)
 
 
 def look(fleet: Fleet, spec: Spec | None = None) -> View:
-    """One observation."""
+    """Observe the cluster once."""
     return observe(spec or fleet.spec, fleet.directory(), fleet.dialer)
 
 
 def take_steps(fleet: Fleet, count: int, spec: Spec | None = None, decide: Callable[[Spec, View], Plan] = plan) -> int:
-    """Take the first `count` steps one by one, each planned anew; returns how many there were before all was done."""
+    """Apply up to `count` steps, with a new plan before each. Return the number of steps applied."""
     spec = spec or fleet.spec
-    freshness = NewNodeTracker(pings_take_s(spec))
+    tracker = NewNodeTracker(pings_take_s(spec))
     taken_at: dict[object, float] = {}
     taken, deadline = 0, time.monotonic() + DEADLINE_S
     while taken < count:
-        what = decide(spec, View(freshness.mark(look(fleet, spec).outcomes)))
-        if not isinstance(what, Steps):
+        next_plan = decide(spec, View(tracker.mark(look(fleet, spec).outcomes)))
+        if not isinstance(next_plan, Steps):
             break
         now = time.monotonic()
-        assert now < deadline, what.describe()
-        due = [s for s in what.actions if now - taken_at.get(s, float("-inf")) >= s.settles_in_s]
+        assert now < deadline, next_plan.describe()
+        due = [s for s in next_plan.actions if now - taken_at.get(s, float("-inf")) >= s.settles_in_s]
         if not due:
             time.sleep(0.02)
             continue
@@ -111,26 +111,26 @@ def take_steps(fleet: Fleet, count: int, spec: Spec | None = None, decide: Calla
 
 
 def fail_over(fleet: Fleet, replica: Member) -> None:
-    """Have a replica take over by hand.
+    """Promote `replica` with a manual `CLUSTER FAILOVER`, retrying until it is the primary.
 
-    It asks for votes once, and gives up after 5 s: a request may be lost, or denied by who hasn't heard yet whose
-    replica it is. Then it is told anew.
+    The replica requests votes once and aborts after 5 s. A request can be lost, or denied by a node that does not yet
+    know which primary the replica follows.
     """
-    deadline, asked_at = time.monotonic() + DEADLINE_S, float("-inf")
+    deadline, requested_at = time.monotonic() + DEADLINE_S, float("-inf")
     while "role:master" not in str(fleet.ask(replica, "INFO", "replication")):
         assert time.monotonic() < deadline
-        if time.monotonic() - asked_at > 6:
+        if time.monotonic() - requested_at > 6:
             fleet.ask(replica, "CLUSTER", "FAILOVER")
-            asked_at = time.monotonic()
+            requested_at = time.monotonic()
         time.sleep(0.05)
 
 
 def assert_ready(fleet: Fleet, view: View, spec: Spec | None = None) -> None:
-    """The instance is in the declared state, as every server itself says in its own words."""
+    """Assert that the cluster matches the spec, according to both the status report and every node."""
     spec = spec or fleet.spec
-    found = report(spec, view)
-    assert found.phase is Phase.READY, found.conditions
-    assert len(found.primaries) == spec.shards
+    status = report(spec, view)
+    assert status.phase is Phase.READY, status.conditions
+    assert len(status.primaries) == spec.shards
     for shard, primary in primaries(view).items():
         for member in spec.shard_members(shard):
             followed = view.nodes[member].primary_id
@@ -140,35 +140,35 @@ def assert_ready(fleet: Fleet, view: View, spec: Spec | None = None) -> None:
         assert "cluster_state:ok" in info
         assert "cluster_slots_assigned:16384" in info
         assert "cluster_slots_ok:16384" in info
-        assert f"cluster_size:{sum(1 for slots in found.layout if slots)}\r" in info
+        assert f"cluster_size:{sum(1 for slots in status.layout if slots)}\r" in info
         nodes = [line for line in str(fleet.ask(member, "CLUSTER", "NODES")).splitlines() if "handshake" not in line]
         assert len(nodes) == len(spec.members), f"a stale entry on {member}: {nodes}"
         assert not any("fail" in line or "[" in line for line in nodes), "no failed node and no open slot"
 
 
 def primaries(view: View) -> dict[int, Member]:
-    """Each shard's primary, as it says itself."""
+    """Return the primary of each shard, i.e. the member that claims slots."""
     return {m.shard: m for m, node in view.nodes.items() if node.slots}
 
 
 def layout_of(view: View) -> dict[int, SlotSet]:
-    """Each shard's slots, as its primary says itself."""
+    """Return the slots that the primary of each shard claims."""
     return {m.shard: node.slots for m, node in view.nodes.items() if node.slots}
 
 
 def replicas_of(view: View, primary: NodeView) -> list[Member]:
-    """The members in sync with a primary."""
+    """Return the members that are in sync with `primary`."""
     return [m for m, node in view.nodes.items() if node is not primary and in_sync(node, primary)]
 
 
 def key_in(slots: SlotSet, number: int) -> str:
-    """A key whose slot is in the set."""
+    """Return a key, distinct for each `number`, that hashes to the first range of `slots`."""
     slot = slots.ranges[0][0] + number % (slots.ranges[0][1] - slots.ranges[0][0] + 1)
     return f"{{{_TAGS[slot]}}}{number}"
 
 
 def write(fleet: Fleet, member: Member, slots: SlotSet, count: int = 20) -> dict[str, str]:
-    """Write keys of these slots to a primary and wait until its replicas have them; what was written."""
+    """Write `count` keys in `slots` to a primary, wait up to 5 s for its replicas, and return the keys."""
     keys = {key_in(slots, number): str(number) for number in range(count)}
     with fleet.client(member) as client:
         for key, value in keys.items():
@@ -180,7 +180,7 @@ def write(fleet: Fleet, member: Member, slots: SlotSet, count: int = 20) -> dict
 
 
 def read(fleet: Fleet, keys: Sequence[str]) -> dict[str, str | None]:
-    """Read keys as a cluster client does."""
+    """Read `keys` with a cluster client."""
     endpoint = next(iter(fleet.directory().values()))
     client = valkey.ValkeyCluster(
         host=endpoint.address, port=endpoint.port, password=fleet.password, decode_responses=True
@@ -192,7 +192,7 @@ def read(fleet: Fleet, keys: Sequence[str]) -> dict[str, str | None]:
 
 
 def commands_counted(fleet: Fleet, members: Iterable[Member] | None = None) -> dict[Member, dict[str, int]]:
-    """How often each server (or each of these) has carried out each command."""
+    """Return the call count of each command from `INFO commandstats`, for `members` (default: all running)."""
     counts: dict[Member, dict[str, int]] = {}
     for member in members or fleet.directory():
         with fleet.client(member) as client:
@@ -202,14 +202,14 @@ def commands_counted(fleet: Fleet, members: Iterable[Member] | None = None) -> d
 
 
 def assert_only_reads(before: Mapping[Member, Mapping[str, int]], after: Mapping[Member, Mapping[str, int]]) -> None:
-    """Between two counts, nobody told any server to change anything."""
+    """Assert that no server ran a modifying command between two results of `commands_counted`."""
     for member, counts in after.items():
         grown = {name for name, calls in counts.items() if calls > before[member].get(name, 0)}
         assert grown <= READS | BETWEEN_SERVERS, (str(member), grown - READS)
 
 
 def blocked_reason(fleet: Fleet, spec: Spec | None = None) -> errors.Blocked:
-    """Converge, expecting that a person is needed; the error."""
+    """Reconcile, expecting a state that needs manual intervention, and return the `Blocked` error."""
     try:
         run(fleet, spec)
     except errors.Blocked as error:
@@ -218,7 +218,7 @@ def blocked_reason(fleet: Fleet, spec: Spec | None = None) -> errors.Blocked:
 
 
 def _tags() -> dict[int, str]:
-    """A hash tag for every slot."""
+    """Return a hash tag for every slot."""
 
     tags: dict[int, str] = {}
     number = 0

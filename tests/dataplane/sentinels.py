@@ -1,4 +1,4 @@
-"""A dataset of one primary and its replicas, with Sentinels, all real processes; and what the tests do with it."""
+"""A replication group with Sentinels, all real processes, and helpers to reconcile and check it."""
 
 from __future__ import annotations
 
@@ -39,48 +39,48 @@ DEADLINE_S = 60.0
 PARAMETERS = Parameters(down_after_ms=2000, failover_timeout_ms=5_000, parallel_syncs=2)
 OPERATOR, WATCHER = Credentials("operator", "operator-secret"), Credentials("watcher", "watcher-secret")
 APPLICATION = Credentials(None, "application-secret")
-# A Sentinel asks servers every 10 s and tells what it knows every 2 s, which only costs time here.
+# By default, a Sentinel polls INFO every 10 s and publishes hello messages every 2 s, which slows the tests down.
 HURRY = ("SENTINEL", "DEBUG", "INFO-PERIOD", 500, "PUBLISH-PERIOD", 500)
-#: Where a Sentinel doesn't wait for a disk: one that is slow for two seconds stops it for thirty (TILT).
+#: A tmpfs for the files. A disk stall of 2 s would put a Sentinel into TILT mode for 30 s.
 MEMORY = "/dev/shm" if Path("/dev/shm").is_dir() else None  # noqa: S108
 
 
 @dataclass
 class DataServer(Server):
-    """A server of the dataset, known to the others by its host and port."""
+    """A data server of the replication group, identified by its host and port."""
 
     port: int = PORT
 
     def client(self) -> valkey.Valkey:
-        """A client of this server; answers are texts."""
+        """Return a new client that decodes replies to strings."""
         return _client(self.address, self.port, APPLICATION.password)
 
 
 @dataclass
 class SentinelServer(Server):
-    """A Sentinel process; what it remembers is in its file."""
+    """A Sentinel process, which keeps its state in its configuration file."""
 
     sentinel_id: str = ""
 
     @property
     def file(self) -> Path:
-        """Its file, which it rewrites itself."""
+        """Return the path of the configuration file, which the Sentinel rewrites."""
         return self.directory / "sentinel.conf"
 
     def start(self) -> None:
-        """Start the process on its file, made when there is none; does not wait until it answers."""
+        """Start the process without waiting for it. Creates the configuration file if it is missing."""
         if not self.file.exists():
-            self.file.write_text("\n".join(self._lines()) + "\n")
-        guard = ["setpriv", "--pdeathsig", "KILL"] if shutil.which("setpriv") else []
-        words = [*guard, str(binary(self.line)), str(self.file), "--sentinel"]
-        self.process = subprocess.Popen(words, stdout=subprocess.DEVNULL)
+            self.file.write_text("\n".join(self._config_lines()) + "\n")
+        wrapper = ["setpriv", "--pdeathsig", "KILL"] if shutil.which("setpriv") else []
+        argv = [*wrapper, str(binary(self.line)), str(self.file), "--sentinel"]
+        self.process = subprocess.Popen(argv, stdout=subprocess.DEVNULL)
 
     def client(self) -> valkey.Valkey:
-        """A client of this Sentinel; answers are texts."""
+        """Return a new client that decodes replies to strings."""
         return _client(self.address, SENTINEL_PORT)
 
-    def _lines(self) -> list[str]:
-        rights = " ".join(f"+{command}" for command in SENTINEL_COMMANDS_NEEDED)
+    def _config_lines(self) -> list[str]:
+        acl_rules = " ".join(f"+{command}" for command in SENTINEL_COMMANDS_NEEDED)
         return [
             f"port {SENTINEL_PORT}",
             f"bind {self.address}",
@@ -88,7 +88,7 @@ class SentinelServer(Server):
             "protected-mode no",
             f"dir {self.directory}",
             f"logfile {self.directory / 'log'}",
-            f"user {OPERATOR.user} on >{OPERATOR.password} {rights}",
+            f"user {OPERATOR.user} on >{OPERATOR.password} {acl_rules}",
             f"sentinel myid {self.sentinel_id}",
             "sentinel resolve-hostnames yes",
             "sentinel announce-hostnames yes",
@@ -99,10 +99,11 @@ class SentinelServer(Server):
 
 @dataclass
 class Dataset:
-    """The servers and the Sentinels of one instance. A context manager.
+    """The data servers and Sentinels of one instance. As a context manager, it kills them on exit.
 
-    `names`: servers call each other localhost, with a port each, instead of by an address each. `newer`: the Sentinels
-    are of the newest line, as in the middle of an upgrade.
+    Attributes:
+        names: Address data servers as `localhost` with distinct ports, instead of by distinct IP addresses.
+        newer: Run the Sentinels on the newest minor version, as in the middle of an upgrade.
     """
 
     line: str
@@ -115,7 +116,7 @@ class Dataset:
 
     @property
     def spec(self) -> SentinelSpec:
-        """What is declared: three Sentinels, and the servers of the dataset."""
+        """Return the default spec: three Sentinels with a quorum of two."""
         return SentinelSpec(
             NAME,
             {Member(0, o): self.address(Member(0, o)) for o in range(self.members)},
@@ -129,22 +130,22 @@ class Dataset:
         )
 
     def start(self, sentinels: int = 3) -> None:
-        """Start the servers, the first as primary, and Sentinels that know nothing; wait until all answer."""
+        """Start the data servers, the first as primary, and unconfigured Sentinels. Wait until all respond."""
         for ordinal in range(self.members):
             self.add_server(Member(0, ordinal), follow=Member(0, 0) if ordinal else None)
         for ordinal in range(sentinels):
             self.add_sentinel(ordinal)
 
     def add_server(self, member: Member, *, follow: Member | None) -> None:
-        """Start a fresh server."""
+        """Start an empty data server as a replica of `follow`, or as a primary if that is None."""
         directory = Path(tempfile.mkdtemp(prefix=f"{member}-", dir=self.root))
         host, address, port = "", new_address(), PORT
         if self.names:
             host, address, port = "localhost", "127.0.0.1", _free_port()
-        rights = " ".join(f"+{command}" for command in SERVER_COMMANDS_NEEDED)
+        acl_rules = " ".join(f"+{command}" for command in SERVER_COMMANDS_NEEDED)
         (directory / "users").write_text(
             f"user default on >{APPLICATION.password} ~* &* +@all\n"
-            f"user {OPERATOR.user} on >{OPERATOR.password} {rights}\n"
+            f"user {OPERATOR.user} on >{OPERATOR.password} {acl_rules}\n"
             f"user {WATCHER.user} on >{WATCHER.password} {' '.join(SENTINELS_AT_SERVERS)}\n"
         )
         options = {
@@ -165,7 +166,7 @@ class Dataset:
         server.await_answer()
 
     def add_sentinel(self, ordinal: int, sentinel_id: str | None = None) -> None:
-        """Start a fresh Sentinel, which knows nothing."""
+        """Start a Sentinel that monitors nothing yet."""
         directory = Path(tempfile.mkdtemp(prefix=f"sentinel-{ordinal}-", dir=self.root))
         server = SentinelServer(
             LINES[0] if self.newer else self.line,
@@ -181,11 +182,11 @@ class Dataset:
         self.tell(ordinal, *HURRY)
 
     def address(self, member: Member) -> Address:
-        """How a server is called by the others."""
+        """Return the address that a data server announces."""
         return Address(self.servers[member].host, self.servers[member].port)
 
     def server_directory(self) -> Mapping[Member, Endpoint]:
-        """The endpoints of the servers that run."""
+        """Return the endpoints of the running data servers."""
         return {
             member: Endpoint(member, f"t-{member}", server.host, server.address, server.port)
             for member, server in self.servers.items()
@@ -193,7 +194,7 @@ class Dataset:
         }
 
     def sentinel_directory(self) -> Mapping[Member, Endpoint]:
-        """The endpoints of the Sentinels that run."""
+        """Return the endpoints of the running Sentinels."""
         return {
             member: Endpoint(member, f"t-{member}", server.address, server.address, SENTINEL_PORT)
             for member, server in self.sentinels.items()
@@ -201,7 +202,7 @@ class Dataset:
         }
 
     def look(self, spec: SentinelSpec) -> SentinelsView:
-        """One observation."""
+        """Observe the Sentinels and data servers once."""
         dialer = DirectDialer(OPERATOR)
         return observe(spec, self.sentinel_directory(), self.server_directory(), dialer, dialer)
 
@@ -213,7 +214,7 @@ class Dataset:
         deadline_s: float = DEADLINE_S,
         may_go_on: Callable[[], None] = lambda: None,
     ) -> SentinelsView:
-        """Converge."""
+        """Reconcile the Sentinels to `spec`, and return the final observed state."""
         return converge(
             spec,
             self.sentinel_directory,
@@ -227,20 +228,20 @@ class Dataset:
         )
 
     def take_steps(self, spec: SentinelSpec, count: int) -> int:
-        """Take at most `count` steps one by one, each planned anew and by a run of its own; how many there were."""
+        """Apply up to `count` steps, each in a separate run with a new plan. Return the number of steps applied."""
         dialer, taken = DirectDialer(OPERATOR), 0
-        deadline, called_since = time.monotonic() + DEADLINE_S, dict[object, float]()
+        deadline, planned_since = time.monotonic() + DEADLINE_S, dict[object, float]()
         while taken < count:
             with working(
                 spec, self.sentinel_directory, self.server_directory, dialer, dialer, monitor_as=WATCHER
             ) as work:
-                what = work.decide(work.look())
-                if not isinstance(what, Round):
+                next_plan = work.decide(work.look())
+                if not isinstance(next_plan, Round):
                     break
                 now = time.monotonic()
-                assert now < deadline, what.describe()
-                called_since = {step: called_since.get(step, now) for step in what.actions}
-                due = [step for step in what.actions if now - called_since[step] >= step.sure_in_s]
+                assert now < deadline, next_plan.describe()
+                planned_since = {step: planned_since.get(step, now) for step in next_plan.actions}
+                due = [step for step in next_plan.actions if now - planned_since[step] >= step.sure_in_s]
                 if due:
                     assert not work.carry_out(due[:1])
                     taken += 1
@@ -249,49 +250,49 @@ class Dataset:
         return taken
 
     def ask(self, member: Member, *command: str | int) -> object:
-        """One command to a server, or to a Sentinel, its raw answer."""
+        """Run one command on a data server or a Sentinel, and return the unparsed reply."""
         server = self.sentinels[member] if isinstance(member, Sentinel) else self.servers[member]
         with server.client() as client:
             client.response_callbacks.clear()
             return client.execute_command(*command)
 
     def tell(self, ordinal: int, *command: str | int) -> object:
-        """One command to a Sentinel, its raw answer."""
+        """Run one command on a Sentinel, and return the unparsed reply."""
         return self.ask(sentinel(ordinal), *command)
 
     def named_primary(self, ordinal: int) -> Address:
-        """The primary that a Sentinel names to clients."""
-        answer: list[str] = self.tell(ordinal, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME)  # type: ignore[assignment]
-        return Address(answer[0], int(answer[1]))
+        """Return the primary address that a Sentinel gives to clients."""
+        reply: list[str] = self.tell(ordinal, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME)  # type: ignore[assignment]
+        return Address(reply[0], int(reply[1]))
 
     def entries(self, ordinal: int, kind: str) -> list[dict[str, str]]:
-        """What a Sentinel knows of one kind ("SENTINELS", "REPLICAS"), in its own words."""
-        answer: list[list[str]] = self.tell(ordinal, "SENTINEL", kind, NAME)  # type: ignore[assignment]
-        return [dict(zip(entry[::2], entry[1::2], strict=True)) for entry in answer]
+        """Return the entries of `SENTINEL <kind>`, where `kind` is "SENTINELS" or "REPLICAS"."""
+        reply: list[list[str]] = self.tell(ordinal, "SENTINEL", kind, NAME)  # type: ignore[assignment]
+        return [dict(zip(entry[::2], entry[1::2], strict=True)) for entry in reply]
 
     def monitored(self, ordinal: int) -> dict[str, str]:
-        """What a Sentinel monitors, in its own words."""
-        answer: list[str] = self.tell(ordinal, "SENTINEL", "MASTER", NAME)  # type: ignore[assignment]
-        return dict(zip(answer[::2], answer[1::2], strict=True))
+        """Return the fields of `SENTINEL MASTER`."""
+        reply: list[str] = self.tell(ordinal, "SENTINEL", "MASTER", NAME)  # type: ignore[assignment]
+        return dict(zip(reply[::2], reply[1::2], strict=True))
 
     def reaches_quorum(self, ordinal: int) -> bool:
-        """Whether a Sentinel says that it could fail over."""
+        """Return whether `SENTINEL CKQUORUM` succeeds."""
         try:
             return str(self.tell(ordinal, "SENTINEL", "CKQUORUM", NAME)).startswith("OK")
         except valkey.ResponseError:
             return False
 
     def role(self, member: Member) -> str:
-        """A server's role, in its own words."""
-        answer: list[str] = self.ask(member, "ROLE")  # type: ignore[assignment]
-        return answer[0]
+        """Return the role that `ROLE` reports: "master" or "slave"."""
+        reply: list[str] = self.ask(member, "ROLE")  # type: ignore[assignment]
+        return reply[0]
 
     def assert_as_declared(self, spec: SentinelSpec, primary: Member) -> None:
-        """All Sentinels say what is declared, in their own words."""
+        """Assert that every Sentinel reports the settings and peers of `spec`, and `primary` as the primary."""
         others = [member for member in spec.servers if member != primary]
         for member in spec.declared:
             ordinal = member.ordinal
-            # Where processes get no time for long, a Sentinel calls one down for a moment.
+            # On a loaded machine, a Sentinel may briefly mark a process as down.
             self.await_(lambda o=ordinal: self.monitored(o)["flags"] == "master" and self.reaches_quorum(o))
             monitored = self.monitored(ordinal)
             assert self.named_primary(ordinal) == self.address(primary)
@@ -307,7 +308,7 @@ class Dataset:
         assert {self.role(other) for other in others} <= {"slave"}
 
     def await_(self, what: Callable[[], bool]) -> None:
-        """Return once something has come about by itself."""
+        """Poll until `what` returns true. Fails after `READY_S` seconds."""
         deadline = time.monotonic() + READY_S
         while not what():
             assert time.monotonic() < deadline
@@ -325,7 +326,7 @@ class Dataset:
 
 
 def resized(spec: SentinelSpec, sentinels: int, quorum: int, leaving: int = 0) -> SentinelSpec:
-    """The same with another number of Sentinels, and so many more that are leaving."""
+    """Return `spec` with a new Sentinel count and quorum, plus `leaving` Sentinels that are being removed."""
     return replace(
         spec,
         sentinels=sentinels,
@@ -336,12 +337,12 @@ def resized(spec: SentinelSpec, sentinels: int, quorum: int, leaving: int = 0) -
 
 
 def fixed_id(ordinal: int) -> str:
-    """The id that is declared for a Sentinel."""
+    """Return the deterministic ID of the Sentinel with this ordinal."""
     return hashlib.sha1(f"sentinel-{ordinal}".encode(), usedforsecurity=False).hexdigest()
 
 
 def planned(dataset: Dataset, spec: SentinelSpec) -> object:
-    """What would be done now."""
+    """Return the plan for the current state."""
     return plan(spec, dataset.look(spec))
 
 

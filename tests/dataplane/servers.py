@@ -1,8 +1,8 @@
-"""Real valkey-server processes in the place of Pods: each has an address of its own, a host name, and a directory.
+"""Real valkey-server processes that simulate Pods, each with its own IP address, host name and directory.
 
-Every address in 127.0.0.0/8 is ours without setting anything up, so servers get an address each and all use one port,
-as Pods do; a server that comes back can get a new address. Addresses are derived from the id of the test process, so
-that several test processes don't meet.
+All of 127.0.0.0/8 is usable without setup. Like Pods, the servers therefore have distinct addresses and the same port,
+and a restarted server can get a new address. Addresses are derived from the PID of the test process, so that parallel
+test processes do not collide.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from valkeyctl.dataplane.model import Endpoint, Member, Spec, pod_name
 from valkeyctl.kube.labels import bus_port
 
 PORT = 7379
-#: Where the cluster of the tests with an API server is looked for. Each server has an address of its own.
+#: The cluster bus port of the instance that tests with an API server use. All servers share it.
 BUS_PORT = bus_port("sessions", "valkey")
 LINES = ("9.1", "8.1")
 NEWEST = LINES[0]
@@ -53,13 +53,14 @@ def binary(line: str) -> Path:
 
 
 def new_address() -> str:
-    """A loopback address that no other server of any running test process has."""
+    """Return a loopback address on which `PORT` is free."""
     while True:
         number = next(_counter)
         low = os.getpid() % (1 << 14)
         address = f"127.{64 + (low >> 8)}.{low & 255}.{number % 254 + 1}"
         with socket.socket() as probe:
-            # As servers do. Else addresses of servers that ended a moment ago are skipped, and others given out twice.
+            # Valkey sets this too. Without it, addresses of recently stopped servers are skipped, so the counter wraps
+            # early and other addresses are assigned twice.
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
                 probe.bind((address, PORT))
@@ -70,7 +71,7 @@ def new_address() -> str:
 
 @dataclass
 class Server:
-    """One server process, and what a Pod has beside it. `cluster_mode` is off for the members of one dataset."""
+    """One server process with its address and data directory. `cluster_mode` is off in a replication group."""
 
     line: str
     host: str
@@ -81,7 +82,7 @@ class Server:
     cluster_mode: bool = True
 
     def start(self) -> None:
-        """Start the process; does not wait until it answers."""
+        """Start the process without waiting for it to respond."""
         options = {
             "port": str(PORT),
             "bind": self.address,
@@ -94,16 +95,16 @@ class Server:
             "repl-diskless-sync-delay": "0",
             "repl-diskless-load": "on-empty-db",
             "enable-debug-command": "yes",
-            **(self._of_a_cluster if self.cluster_mode else {}),
+            **(self._cluster_options if self.cluster_mode else {}),
             **self.options,
         }
-        words = [word for name, value in options.items() for word in (f"--{name}", value)]
-        # Whatever becomes of the tests, the servers end with them.
-        guard = ["setpriv", "--pdeathsig", "KILL"] if shutil.which("setpriv") else []
-        self.process = subprocess.Popen([*guard, str(binary(self.line)), *words], stdout=subprocess.DEVNULL)
+        arguments = [word for name, value in options.items() for word in (f"--{name}", value)]
+        # Make the kernel kill the server when the test process dies.
+        wrapper = ["setpriv", "--pdeathsig", "KILL"] if shutil.which("setpriv") else []
+        self.process = subprocess.Popen([*wrapper, str(binary(self.line)), *arguments], stdout=subprocess.DEVNULL)
 
     @property
-    def _of_a_cluster(self) -> Mapping[str, str]:
+    def _cluster_options(self) -> Mapping[str, str]:
         return {
             "cluster-enabled": "yes",
             "cluster-port": str(BUS_PORT),
@@ -115,24 +116,24 @@ class Server:
         }
 
     def kill(self) -> None:
-        """End the process at once, as power loss would."""
+        """Kill the process with SIGKILL, if it is running."""
         if self.process is not None:
             self.process.kill()
             self.process.wait()
             self.process = None
 
     def freeze(self) -> None:
-        """Stop the process without ending it: it accepts connections and never answers."""
+        """Suspend the process with SIGSTOP. Connections are still accepted, but get no reply."""
         assert self.process is not None
         self.process.send_signal(signal.SIGSTOP)
 
     def thaw(self) -> None:
-        """Let a frozen process go on."""
+        """Resume a frozen process with SIGCONT."""
         assert self.process is not None
         self.process.send_signal(signal.SIGCONT)
 
     def client(self) -> valkey.Valkey:
-        """A client of this server; answers are texts."""
+        """Return a new client that decodes replies to strings."""
         return valkey.Valkey(
             host=self.address,
             port=PORT,
@@ -144,7 +145,7 @@ class Server:
         )
 
     def await_answer(self) -> None:
-        """Return once the server answers."""
+        """Wait until the server responds to `PING`. Raises the last client error after `READY_S` seconds."""
         deadline = time.monotonic() + READY_S
         while True:
             try:
@@ -159,7 +160,7 @@ class Server:
 
 
 def kill_at_once(servers: Sequence[Server]) -> None:
-    """End servers that run, as kill -9 does: all of them before any is waited for."""
+    """Kill running servers simultaneously: send SIGKILL to all before waiting for any."""
     for server in servers:
         assert server.process is not None
         server.process.kill()
@@ -169,7 +170,7 @@ def kill_at_once(servers: Sequence[Server]) -> None:
 
 @dataclass
 class Fleet:
-    """The servers of one instance, as a StatefulSet per shard would run them. A context manager."""
+    """The servers of one cluster. As a context manager, it kills them and deletes their files on exit."""
 
     spec: Spec
     line: str
@@ -182,11 +183,11 @@ class Fleet:
 
     @property
     def dialer(self) -> DirectDialer:
-        """Connects to the servers."""
+        """Return a dialer that authenticates with `login`, or else with `password`."""
         return DirectDialer(self.login or Credentials(password=self.password))
 
     def directory(self) -> Mapping[Member, Endpoint]:
-        """The endpoints of the servers that run now."""
+        """Return the endpoints of the running servers."""
         return {
             member: Endpoint(member, pod_name(self.spec.instance, member), server.host, server.address, PORT, BUS_PORT)
             for member, server in self.servers.items()
@@ -194,7 +195,7 @@ class Fleet:
         }
 
     def start(self, *members: Member) -> None:
-        """Start fresh servers for these members (all of them when none is named) and wait until they answer."""
+        """Start empty servers for `members` (default: all), and wait until they respond."""
         wanted = members or self.spec.members
         for member in wanted:
             self.servers[member] = self._fresh(member)
@@ -203,17 +204,17 @@ class Fleet:
             self.servers[member].await_answer()
 
     def replace(self, member: Member) -> None:
-        """Put an empty server with a new id and a new address in a member's place: a Pod that lost its data."""
+        """Replace a server with an empty one that has a new node ID and address, like a Pod that lost its data."""
         self.servers[member].kill()
         self.start(member)
 
     def restart(self, *members: Member) -> None:
-        """End servers at once and start them again on their data, under new addresses: Pods with volumes."""
+        """Kill servers and restart them on their data with new addresses, like Pods with PVCs."""
         self.stop(*members)
         self.resume(*members)
 
     def resume(self, *members: Member) -> None:
-        """Start stopped servers on their data again, under new addresses."""
+        """Restart stopped servers on their data with new addresses."""
         for member in members:
             self.servers[member].address = new_address()
             self.servers[member].start()
@@ -221,34 +222,34 @@ class Fleet:
             self.servers[member].await_answer()
 
     def stop(self, *members: Member) -> None:
-        """End members' servers for good, all at once: their Pods are gone."""
+        """Kill the servers of `members` simultaneously. They stay down until `resume`."""
         kill_at_once([self.servers[member] for member in members])
 
     def client(self, member: Member) -> valkey.Valkey:
-        """A client of a member's server."""
+        """Return a new client for the server of `member`."""
         return self.servers[member].client()
 
     def ids(self) -> dict[Member, str]:
-        """The node id of each running member."""
+        """Return the node ID of each running member."""
         return {member: str(self.ask(member, "CLUSTER", "MYID")) for member in self.directory()}
 
     def ask(self, member: Member, *command: str | int) -> object:
-        """One command to a member's server, its raw answer."""
+        """Run one command on the server of `member`, and return the unparsed reply."""
         with self.client(member) as client:
             client.response_callbacks.clear()
             return client.execute_command(*command)
 
     @staticmethod
     def slot(key: str) -> int:
-        """The slot of a key."""
+        """Return the hash slot of `key`."""
         return key_slot(key.encode())
 
     def meet(self, one: Member, other: Member) -> None:
-        """Have one server meet another."""
+        """Send `CLUSTER MEET` to `one` with the address of `other`."""
         self.ask(one, "CLUSTER", "MEET", self.servers[other].address, PORT, BUS_PORT)
 
     def await_state_ok(self, member: Member) -> None:
-        """Return once a server serves its slots."""
+        """Wait until `member` reports `cluster_state:ok`."""
         deadline = time.monotonic() + READY_S
         while "cluster_state:ok" not in str(self.ask(member, "CLUSTER", "INFO")):
             assert time.monotonic() < deadline

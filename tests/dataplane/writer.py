@@ -1,4 +1,4 @@
-"""A cluster client that writes to all shards all the time, and keeps what was acknowledged."""
+"""A cluster client that writes continuously to all shards and records the acknowledged writes."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from tests.dataplane.background import Background
 from tests.dataplane.servers import Fleet
 
 PAUSE_S, NOBODY_S = 0.002, 0.02
-#: What a client hears of servers that are away. Where it finds none at all, that is no ValkeyError.
+#: Client errors caused by unavailable servers. The error for "no node is reachable" is not a `ValkeyError`.
 AWAY = (valkey.ValkeyError, valkey.exceptions.ValkeyClusterException)
 
 
 class Writer(Background):
-    """Writes as applications do, following the slots wherever they go. A context manager.
+    """A background writer that follows redirections, as an application does. Use it as a context manager.
 
-    `acknowledged` are the keys whose writes a primary answered for, with their values.
+    `acknowledged` maps each key whose write a primary acknowledged to its value.
     """
 
     def __init__(self, fleet: Fleet) -> None:
@@ -31,12 +31,12 @@ class Writer(Background):
         self.acknowledged: dict[str, str] = {}
 
     def lost(self) -> list[str]:
-        """The acknowledged writes that are there no more."""
-        found = scenes.read(self._fleet, list(self.acknowledged))
-        return [key for key, value in self.acknowledged.items() if found[key] != value]
+        """Return the acknowledged keys whose value is now missing or different."""
+        values = scenes.read(self._fleet, list(self.acknowledged))
+        return [key for key, value in self.acknowledged.items() if values[key] != value]
 
     def await_a_write(self) -> None:
-        """Returns when one more was acknowledged."""
+        """Wait until one more write is acknowledged."""
         self._written.clear()
         assert self._written.wait(20), "no write is acknowledged"
 
