@@ -1,4 +1,4 @@
-"""Members that some have forgotten and ban for a minute: no slot is given to them, however it looks at the moment."""
+"""Nodes under the 60 s ban of `CLUSTER FORGET`: they get no slots, even if all peers briefly know them again."""
 
 from __future__ import annotations
 
@@ -24,17 +24,17 @@ FOUR, THREE = (replace(declared(shards, 0, LAYOUTS[shards]), explicit=True) for 
 THREE_WITH_REPLICAS = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
 LEAVES = Member(3, 0)
 WATCHED_S = NODE_TIMEOUT_MS / 1000
-"""Twice as long as the pings of those that ban somebody take to reach everybody."""
+"""Twice the time that gossip needs to spread a ban to all nodes."""
 AGAIN_S = 30.0
-"""Less than the minute for which servers ban."""
+"""A timeout shorter than the 60 s ban, so that a test cannot pass by waiting for the ban to expire."""
 
 
 def drain(fleet: Fleet, spec: Spec) -> None:
-    """Scale in until nothing is left but to let go of who leaves."""
+    """Scale in up to the point where the leaving member would leave the cluster."""
 
     def decide(spec: Spec, view: View) -> Plan:
-        what = plan(spec, view)
-        return Done() if isinstance(what, Steps) and Leave(LEAVES) in what.actions else what
+        next_plan = plan(spec, view)
+        return Done() if isinstance(next_plan, Steps) and Leave(LEAVES) in next_plan.actions else next_plan
 
     converge(
         spec,
@@ -49,12 +49,12 @@ def drain(fleet: Fleet, spec: Spec) -> None:
 
 
 def introduce_until_known(fleet: Fleet, member: Member) -> None:
-    """Have all others meet a member, again and again, and return when all know it, and it them, by links that stand."""
+    """Repeat `CLUSTER MEET` until `member` and all other nodes know each other over connected links."""
     deadline, met_at = time.monotonic() + AGAIN_S, 0.0
     while True:
         nodes = scenes.look(fleet, FOUR).nodes
-        one, others = nodes[member], [node for node in nodes.values() if node.member != member]
-        if all(knows(node, one) and knows(one, node) for node in others):
+        target, others = nodes[member], [node for node in nodes.values() if node.member != member]
+        if all(knows(node, target) and knows(target, node) for node in others):
             return
         assert time.monotonic() < deadline, "a ban turns introductions away"
         if time.monotonic() - met_at > 0.3:
@@ -65,7 +65,7 @@ def introduce_until_known(fleet: Fleet, member: Member) -> None:
 
 
 def watch(fleet: Fleet) -> None:
-    """Every member goes on to know all slots' owners, for as long as a ban takes to show."""
+    """Assert that every node keeps all slots covered for `WATCHED_S`, long enough for a ban to take effect."""
     until = time.monotonic() + WATCHED_S
     while time.monotonic() < until:
         assert all("cluster_slots_ok:16384" in str(fleet.ask(m, "CLUSTER", "INFO")) for m in fleet.directory())
@@ -73,7 +73,7 @@ def watch(fleet: Fleet) -> None:
 
 
 def watch_tables(fleet: Fleet, ids: set[str]) -> None:
-    """Every member goes on to know all, for as long as a ban takes to show."""
+    """Assert that every node keeps knowing exactly `ids` for `WATCHED_S`, long enough for a ban to take effect."""
     until = time.monotonic() + WATCHED_S
     while time.monotonic() < until:
         for member, node in scenes.look(fleet).nodes.items():
@@ -83,7 +83,7 @@ def watch_tables(fleet: Fleet, ids: set[str]) -> None:
 
 @pytest.mark.parametrize("moment", ["forgotten", "known again"])
 def test_who_is_banned_takes_slots_under_a_new_id(line: str, moment: str) -> None:
-    """Who is introduced again, by itself or by somebody, is known to all until the next pings."""
+    """A banned node that is reintroduced stays known to its peers only until the next pings."""
     with Fleet(FOUR, line) as fleet:
         scenes.run_fresh(fleet)
         keys = fill(fleet)
@@ -101,7 +101,7 @@ def test_who_is_banned_takes_slots_under_a_new_id(line: str, moment: str) -> Non
 
 
 def test_a_scale_in_that_was_stopped_while_it_let_go_is_reverted_at_once(line: str) -> None:
-    """After each single step of it: nobody who lives is banned then, and the way back takes no longer than any."""
+    """No running node is banned after any step, so reverting does not have to wait for a ban to expire."""
     with Fleet(FOUR, line) as fleet:
         scenes.run_fresh(fleet)
         keys = fill(fleet)
@@ -121,7 +121,7 @@ def test_a_scale_in_that_was_stopped_while_it_let_go_is_reverted_at_once(line: s
 
 @pytest.mark.parametrize("ordinal", [0, 1])
 def test_ready_means_that_nobody_forgets_a_member_again(line: str, ordinal: int) -> None:
-    """For a minute whoever was told to forget it has all others forget it, as often as they are introduced."""
+    """For 60 s, the node that ran `CLUSTER FORGET` makes all others forget the target after every `MEET`."""
     with Fleet(THREE_WITH_REPLICAS, line) as fleet:
         scenes.run_fresh(fleet)
         keys = fill(fleet)

@@ -1,14 +1,13 @@
-"""Whatever happens to a cluster, a converge makes it whole: random faults, scalings and interruptions, with writes.
+"""Stateful property test: a reconcile repairs the cluster after any sequence of faults, scalings and interruptions.
 
-A state machine drives a real cluster of four to six servers. Every example ends with a whole converge; after each one
-all slots are covered, each by one owner in everybody's eyes, replicas are in sync, no key is lost, and nothing is left
-to do. CI runs a few examples, always the same ones. To look for what nobody has thought of, run many, different each
-time, on as many processes as the machine bears:
+A Hypothesis state machine drives a real cluster of four to six servers, and every example ends with a full reconcile.
+After each full reconcile, all nodes agree on one owner per slot, replicas are in sync, no key is lost, and the plan is
+empty. CI runs a few fixed examples. To search for new failures, run many random ones in parallel:
 
     VALKEY_LIFE_EXAMPLES=50 pytest tests/dataplane/test_any_life.py -n 3
 
-That also has nodes forgotten by hand that nobody lets come back for a minute. A failure tells all that happened. What
-servers do takes its own time, so the same examples need not end alike; nothing is shrunk, as that would take hours.
+That mode also includes `CLUSTER FORGET` with its full 60 s ban. A failure prints the history of the example. Server
+timing varies, so an example may not reproduce. Shrinking is disabled because it would take hours.
 """
 
 from __future__ import annotations
@@ -36,17 +35,17 @@ BUDGET = settings(
     report_multiple_bugs=False,
     suppress_health_check=list(HealthCheck),
 )
-#: Lines, and how they move slots.
+#: Pairs of minor version and slot migration method.
 WAYS = [("9.1", "auto"), ("9.1", "keys"), ("8.1", "auto")]
 WHICH = st.integers(0, 7)
-#: So few that most are overwritten and deleted some time.
+#: Few distinct keys, so that most are overwritten or deleted at some point.
 KEY = st.integers(0, 23).map("k{}".format)
 KEYS = st.lists(KEY, min_size=4, max_size=12, unique=True)
 SHARDS = st.integers(2, 3)
 
 
 class AnyLife(RuleBasedStateMachine):
-    """What happens, in any order. What isn't possible as things stand does nothing."""
+    """Operations and faults in any order. A rule that does not apply in the current state does nothing."""
 
     line = ""
     method = "auto"
@@ -131,5 +130,5 @@ class AnyLife(RuleBasedStateMachine):
 @pytest.mark.timeout(600 + 120 * EXAMPLES)
 @pytest.mark.parametrize(("line", "method"), WAYS, ids=["9.1 atomic", "9.1 by keys", "8.1"])
 def test_a_converge_makes_whole_whatever_has_happened(line: str, method: str) -> None:
-    kind = type("AnyLife", (AnyLife,), {"line": line, "method": method})
-    run_state_machine_as_test(kind, settings=BUDGET)
+    machine = type("AnyLife", (AnyLife,), {"line": line, "method": method})
+    run_state_machine_as_test(machine, settings=BUDGET)

@@ -1,4 +1,4 @@
-"""The documented way to copy the data of one instance into another, between architectures and to a newer version."""
+"""Tests of examples/copy/copy_data.py across topologies and Valkey versions."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.dataplane import scenes
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet, Server, new_address
 
 SCRIPT = Path(__file__).parents[2] / "examples" / "copy" / "copy_data.py"
-PASSWORD = "two words\n"  # noqa: S105 - of a test
+PASSWORD = "two words\n"  # noqa: S105 - a test password
 COUNT = 1000
 LARGE = 20_000
 BINARY = b"\x00\xff{\r\n}\x80"
@@ -23,7 +23,7 @@ BINARY = b"\x00\xff{\r\n}\x80"
 
 @pytest.fixture
 def single(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Server]:
-    """One server of no cluster, of the release line that the test names."""
+    """Run a server without cluster mode, on the minor version given as the fixture parameter."""
     address = new_address()
     server = Server(request.param, address, address, tmp_path, {"requirepass": PASSWORD}, cluster_mode=False)
     server.start()
@@ -35,7 +35,7 @@ def single(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Server]:
 
 
 def formed(line: str, **options: str) -> Fleet:
-    """A cluster of three primaries, not yet started."""
+    """Return a fleet of three primaries that is not yet started."""
     return Fleet(scenes.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS), line, options, password=PASSWORD)
 
 
@@ -49,17 +49,17 @@ def clustered(fleet: Fleet) -> valkey.ValkeyCluster:
 
 
 def run(folder: Path, source: str, target: str, *words: str) -> tuple[int, str]:
-    """Code and output of the script."""
+    """Run the script, and return its exit code and output."""
     secret = folder / "password"
     secret.write_bytes(PASSWORD.encode())
     passwords = ("--from-password", str(secret), "--to-password", str(secret))
     command = [sys.executable, str(SCRIPT), f"{source}:{PORT}", f"{target}:{PORT}", *passwords, *words]
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
-    return done.returncode, (done.stdout + done.stderr).strip()
+    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+    return result.returncode, (result.stdout + result.stderr).strip()
 
 
 def fill(source: valkey.Valkey | valkey.ValkeyCluster) -> float:
-    """Writes keys of several kinds; returns when one of them expires."""
+    """Write keys of several types, and return the Unix time at which the key `expiring` expires."""
     for number in range(COUNT):
         source.set(f"key-{number}", number)
     source.set(BINARY, BINARY)
@@ -88,17 +88,17 @@ def test_from_a_cluster_to_one_dataset(single: Server, tmp_path: Path) -> None:
         scenes.run_fresh(fleet)
         expires = fill(clustered(fleet))
         source = next(iter(fleet.servers.values())).address
-        code, told = run(tmp_path, source, single.address)
-        assert (code, told.splitlines()[-1]) == (
+        code, output = run(tmp_path, source, single.address)
+        assert (code, output.splitlines()[-1]) == (
             0,
             f"{COUNT + 4} keys copied; {single.address}:{PORT} has {COUNT + 4} now",
         )
         check(client(single.address), expires)
-        # What was written meanwhile comes with a second run, which has to be meant.
+        # A second run copies later writes, but requires `--replace`.
         clustered(fleet).set("key-1", "later")
-        code, told = run(tmp_path, source, single.address)
+        code, output = run(tmp_path, source, single.address)
         assert code == 1
-        assert f"has {COUNT + 4} keys; with --replace" in told
+        assert f"has {COUNT + 4} keys; with --replace" in output
         assert run(tmp_path, source, single.address, "--replace")[0] == 0
         assert client(single.address).get("key-1") == b"later"
 
@@ -123,22 +123,22 @@ def test_nothing_is_copied_where_a_database_is_missing(single: Server, tmp_path:
     with formed("9.1") as fleet:
         scenes.run_fresh(fleet)
         target = next(iter(fleet.servers.values())).address
-        code, told = run(tmp_path, single.address, target)
+        code, output = run(tmp_path, single.address, target)
         assert code == 1
-        assert f"{target}:{PORT} has no database 3" in told
+        assert f"{target}:{PORT} has no database 3" in output
         assert sum(fleet.client(member).dbsize() for member in fleet.servers) == 0
 
 
 @pytest.mark.parametrize("single", ["8.1"], indirect=True)
 def test_back_to_an_older_version(single: Server, tmp_path: Path) -> None:
-    """Its servers refuse what newer ones have packed, unless they are told to try."""
+    """An older server rejects the `DUMP` payloads of a newer one unless `rdb-version-check` is relaxed."""
     with formed("9.1") as fleet:
         scenes.run_fresh(fleet)
         expires = fill(clustered(fleet))
         source = next(iter(fleet.servers.values())).address
-        code, told = run(tmp_path, source, single.address)
+        code, output = run(tmp_path, source, single.address)
         assert code == 1
-        assert "set `rdb-version-check: relaxed`" in told
+        assert "set `rdb-version-check: relaxed`" in output
         client(single.address).config_set("rdb-version-check", "relaxed")
         assert run(tmp_path, source, single.address)[0] == 0
         check(client(single.address), expires)

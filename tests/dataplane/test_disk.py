@@ -1,4 +1,4 @@
-"""What real servers leave on their disks when they are killed, as the start guard reads it."""
+"""The files that real servers leave behind when killed, as the startup gate reads them."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def told(fleet: Fleet, member: Member, *, appendonly: bool = False) -> MemberSta
 
 
 def await_known(fleet: Fleet, member: Member, node_id: str) -> None:
-    """Return once a server knows a node, past their introduction."""
+    """Wait until `member` has completed the handshake with `node_id`."""
     deadline = time.monotonic() + READY_S
     while f"{node_id} " not in str(fleet.ask(member, "CLUSTER", "NODES")):
         assert time.monotonic() < deadline
@@ -48,20 +48,20 @@ def test_the_node_table_of_a_killed_server_is_what_it_told(line: str) -> None:
         view = run_fresh(fleet)
         fleet.stop(*SPEC.members)
         for member, node in view.nodes.items():
-            tale = told(fleet, member)
-            assert (tale.node_id, tale.role, tale.primary_id) == (node.node_id, node.role, node.primary_id)
-            assert (tale.slots, tale.config_epoch, tale.current_epoch) == (
+            status = told(fleet, member)
+            assert (status.node_id, status.role, status.primary_id) == (node.node_id, node.role, node.primary_id)
+            assert (status.slots, status.config_epoch, status.current_epoch) == (
                 node.slots,
-                node.config_epoch if node.role is Role.PRIMARY else tale.config_epoch,
+                node.config_epoch if node.role is Role.PRIMARY else status.config_epoch,
                 node.current_epoch,
             )
-            owners = {owner.member: owner for owner in tale.owners}
+            owners = {owner.member: owner for owner in status.owners}
             assert {m: o.slots for m, o in owners.items()} == {
                 m: n.slots for m, n in view.nodes.items() if n.slots and m != member
             }
             assert all(owner.node_id == view.nodes[m].node_id for m, owner in owners.items() if m is not None)
             shard = node.primary_id or node.node_id
-            assert {one.member for one in tale.followers} == {
+            assert {follower.member for follower in status.followers} == {
                 m for m, n in view.nodes.items() if n.primary_id == shard and m != member
             }
 
@@ -78,38 +78,38 @@ def test_a_snapshot_has_a_place_in_the_stream_that_its_copy_has_too(line: str) -
         fleet.ask(second, "SAVE")
         end = look(fleet).nodes[second]
         fleet.stop(first, second)
-        left, copy = told(fleet, first), told(fleet, second)
-        assert left.data.kind is copy.data.kind is Kind.SNAPSHOT
-        assert left.data.replication_id == copy.data.replication_id == end.replication_id
-        assert left.data.offset is not None
-        assert copy.data.offset is not None
-        assert 0 < left.data.offset < copy.data.offset <= end.offset
-        assert isinstance(decide(left, {second: copy}, 0.0), Hold)
-        # The replica loads what it had, and goes on from there in the same stream.
+        old_primary, replica = told(fleet, first), told(fleet, second)
+        assert old_primary.data.kind is replica.data.kind is Kind.SNAPSHOT
+        assert old_primary.data.replication_id == replica.data.replication_id == end.replication_id
+        assert old_primary.data.offset is not None
+        assert replica.data.offset is not None
+        assert 0 < old_primary.data.offset < replica.data.offset <= end.offset
+        assert isinstance(decide(old_primary, {second: replica}, 0.0), Hold)
+        # The replica loads its RDB and resumes at the same replication ID and offset.
         fleet.resume(second)
-        again = look(fleet).nodes[second]
-        assert (again.replication_id, again.offset) == (copy.data.replication_id, copy.data.offset)
+        resumed = look(fleet).nodes[second]
+        assert (resumed.replication_id, resumed.offset) == (replica.data.replication_id, replica.data.offset)
 
 
 def test_offsets_go_on_counting_from_run_to_run_of_a_primary_with_snapshots(line: str) -> None:
     with Fleet(SPEC, line) as fleet:
         view = run_fresh(fleet)
         first, slots = primaries(view)[0], layout_of(view)[0]
-        # However slowly it starts again, it stays the primary.
+        # Disable failover, so that the primary keeps its role however slowly it restarts.
         fleet.ask(Member(0, 1 - first.ordinal), "CONFIG", "SET", "cluster-replica-no-failover", "yes")
-        places: list[tuple[str, int]] = []
+        positions: list[tuple[str, int]] = []
         for _ in range(3):
             write(fleet, first, slots, 10)
             fleet.ask(first, "SAVE")
             fleet.stop(first)
             data = told(fleet, first).data
             assert data.offset is not None
-            places.append((data.replication_id, data.offset))
-            fleet.servers[first].start()  # at its old address: the others find it again by themselves
+            positions.append((data.replication_id, data.offset))
+            fleet.servers[first].start()  # same address, so the peers reconnect by themselves
             fleet.servers[first].await_answer()
             fleet.await_state_ok(first)
-        assert len({stream for stream, _ in places}) == 3
-        assert all(earlier < later for (_, earlier), (_, later) in pairwise(places))
+        assert len({stream for stream, _ in positions}) == 3
+        assert all(earlier < later for (_, earlier), (_, later) in pairwise(positions))
 
 
 @pytest.mark.core
@@ -120,11 +120,11 @@ def test_a_log_is_read_where_the_server_loads_one(line: str) -> None:
         second = Member(0, 1 - first.ordinal)
         write(fleet, first, slots)
         fleet.stop(first, second)
-        left, copy = told(fleet, first, appendonly=True), told(fleet, second, appendonly=True)
-        assert left.data.kind is copy.data.kind is Kind.FULL_LOG
-        assert left.data.offset is None
-        assert not CandidateRanking([copy]).is_ahead(copy, left)
-        assert isinstance(decide(left, {second: copy}, 0.0), Start)
+        old_primary, replica = told(fleet, first, appendonly=True), told(fleet, second, appendonly=True)
+        assert old_primary.data.kind is replica.data.kind is Kind.FULL_LOG
+        assert old_primary.data.offset is None
+        assert not CandidateRanking([replica]).is_ahead(replica, old_primary)
+        assert isinstance(decide(old_primary, {second: replica}, 0.0), Start)
         assert told(fleet, first).data.kind is Kind.NOTHING, "without appendonly a server loads no log"
 
 
@@ -140,7 +140,7 @@ def test_a_disk_without_room_is_told(line: str) -> None:
         deadline = time.monotonic() + READY_S
         while not (trouble := look(fleet).nodes[member].disk_trouble):
             assert time.monotonic() < deadline
-            # Refused from the first write on that couldn't be kept.
+            # The server refuses writes after the first one that it could not persist.
             with suppress(valkey.ValkeyError):
                 fleet.ask(member, "SET", "a", "b")
         assert trouble == "the append-only file couldn't be written to"
@@ -197,13 +197,13 @@ def test_a_primary_that_was_replaced_while_it_was_away_finds_its_heir(line: str)
         fleet.ask(second, "CLUSTER", "FAILOVER", "TAKEOVER")
         fleet.await_state_ok(second)
         fleet.stop(second)
-        left, heir = told(fleet, first), told(fleet, second)
-        assert heir.role is Role.PRIMARY
-        assert heir.config_epoch > left.config_epoch
-        assert heir.slots == left.slots
-        # Its heir begins, and only when that doesn't come up it serves what it has.
-        verdict = decide(left, {second: heir}, 0.0)
+        old_primary, new_primary = told(fleet, first), told(fleet, second)
+        assert new_primary.role is Role.PRIMARY
+        assert new_primary.config_epoch > old_primary.config_epoch
+        assert new_primary.slots == old_primary.slots
+        # The promoted replica starts first. The former primary serves its own data only after the hold expires.
+        verdict = decide(old_primary, {second: new_primary}, 0.0)
         assert isinstance(verdict, Hold)
         assert "newer epoch" in verdict.why
-        assert isinstance(decide(heir, {first: left}, 0.0), Start)
-        assert isinstance(decide(left, {second: heir}, verdict.until_s), Start)
+        assert isinstance(decide(new_primary, {first: old_primary}, 0.0), Start)
+        assert isinstance(decide(old_primary, {second: new_primary}, verdict.until_s), Start)

@@ -1,4 +1,4 @@
-"""Nothing is written to what belongs to somebody else; ours parts from it where nothing is lost (report C2)."""
+"""Foreign nodes: a reconcile never modifies them, and separates from them only if no data is lost."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ SPEC = scenes.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS)
 
 
 def other_cluster(line: str) -> Fleet:
-    """The servers of another instance, whose names end in its own domain."""
+    """Return the fleet of another instance, whose host names are in a different domain."""
     return Fleet(scenes.other_spec(3, 0), line)
 
 
 def await_text(fleet: Fleet, member: Member, text: str) -> None:
-    """Return once a member knows a node whose line has this text."""
+    """Wait until the `CLUSTER NODES` output of `member` contains `text`."""
     deadline = time.monotonic() + 15
     while text not in str(fleet.ask(member, "CLUSTER", "NODES")):
         assert time.monotonic() < deadline
@@ -34,11 +34,11 @@ def test_refuses_a_cluster_that_another_one_was_joined_with(line: str) -> None:
         fleet.start()
         other.start(Member(0, 0))
         scenes.run(fleet)
-        stranger = other.servers[Member(0, 0)]
-        # Of slots that both sides claimed, the servers themselves would take one side's away.
+        foreign = other.servers[Member(0, 0)]
+        # Free the slots first. If both sides claimed them, the servers would resolve the conflict themselves.
         fleet.ask(Member(1, 0), "CLUSTER", "DELSLOTSRANGE", 6000, 6010)
         other.ask(Member(0, 0), "CLUSTER", "ADDSLOTSRANGE", 6000, 6005)
-        fleet.ask(Member(0, 0), "CLUSTER", "MEET", stranger.address, PORT, BUS_PORT)
+        fleet.ask(Member(0, 0), "CLUSTER", "MEET", foreign.address, PORT, BUS_PORT)
         await_text(fleet, Member(1, 0), "connected 6000-6005")
         before = scenes.commands_counted(fleet)
         error = scenes.blocked_reason(fleet)
@@ -49,7 +49,7 @@ def test_refuses_a_cluster_that_another_one_was_joined_with(line: str) -> None:
 
 
 def test_a_pod_of_ours_leaves_the_cluster_that_it_was_pulled_into(line: str) -> None:
-    """One of a fresh instance; the instance is formed then, and the other cluster goes on as it was."""
+    """The Pod belongs to a new instance, which then forms normally. The other cluster is not modified."""
     with Fleet(SPEC, line) as fleet, other_cluster(line) as other:
         fleet.start()
         other.start()
@@ -65,14 +65,14 @@ def test_a_pod_of_ours_leaves_the_cluster_that_it_was_pulled_into(line: str) -> 
 
 
 def test_an_instance_is_healed_beside_a_stranger_until_that_leaves(line: str) -> None:
-    """A fresh Pod of another instance, which that one's own run takes back."""
+    """The foreign node is a new Pod of another instance, and the reconcile of that instance takes it back."""
     with Fleet(SPEC, line) as fleet, other_cluster(line) as other:
         fleet.start()
         scenes.run(fleet)
         other.start()
         fleet.ask(Member(1, 0), "CLUSTER", "SETSLOT", 6000, "MIGRATING", fleet.ids()[Member(0, 0)])
-        stranger = other.servers[Member(0, 0)]
-        fleet.ask(Member(0, 0), "CLUSTER", "MEET", stranger.address, PORT, BUS_PORT)
+        foreign = other.servers[Member(0, 0)]
+        fleet.ask(Member(0, 0), "CLUSTER", "MEET", foreign.address, PORT, BUS_PORT)
         for member in SPEC.members:
             await_text(fleet, member, "u-s0-0")
         before = scenes.commands_counted(other)
@@ -86,24 +86,24 @@ def test_an_instance_is_healed_beside_a_stranger_until_that_leaves(line: str) ->
 
 
 def test_is_not_done_beside_a_stranger_without_a_name(line: str) -> None:
-    """It may be a member that hasn't told its name yet, so it is waited for; it is named in the end."""
+    """The node could be a member that has not announced its host name yet, so the reconcile waits and names it."""
     with Fleet(SPEC, line) as fleet, Fleet(SPEC, line, {"cluster-announce-hostname": ""}) as nameless:
         fleet.start()
         scenes.run(fleet)
         nameless.start(Member(0, 0))
-        stranger = nameless.servers[Member(0, 0)].address
-        stranger_id = nameless.ids()[Member(0, 0)]
-        fleet.ask(Member(0, 0), "CLUSTER", "MEET", stranger, PORT, BUS_PORT)
-        await_text(fleet, Member(0, 0), stranger_id)
+        foreign = nameless.servers[Member(0, 0)].address
+        foreign_id = nameless.ids()[Member(0, 0)]
+        fleet.ask(Member(0, 0), "CLUSTER", "MEET", foreign, PORT, BUS_PORT)
+        await_text(fleet, Member(0, 0), foreign_id)
         before = scenes.commands_counted(fleet)
         with pytest.raises(errors.DeadlineExceeded) as caught:
             scenes.run(fleet, deadline_s=3)
         scenes.assert_only_reads(before, scenes.commands_counted(fleet))
-        assert f"hears the name of {stranger}:{PORT} (node {stranger_id[:8]})" in str(caught.value)
+        assert f"hears the name of {foreign}:{PORT} (node {foreign_id[:8]})" in str(caught.value)
 
 
 def test_two_strangers_with_keys_for_the_same_slots_never_meet(line: str) -> None:
-    """The server would settle it by deleting one side's keys."""
+    """After `CLUSTER MEET`, the servers would resolve the conflict by deleting the keys of one side."""
     spec = scenes.spec_of(2, 0, node_timeout_ms=NODE_TIMEOUT_MS)
     with Fleet(spec, line) as fleet:
         fleet.start()

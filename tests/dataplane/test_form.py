@@ -1,4 +1,4 @@
-"""Forming a cluster out of fresh servers, and leaving alone one that is right."""
+"""Forming a cluster from empty servers, and leaving a correct cluster unchanged."""
 
 from __future__ import annotations
 
@@ -31,10 +31,11 @@ def test_forms_a_cluster(line: str, shards: int, replicas: int) -> None:
 def test_primaries_have_distinct_epochs(line: str) -> None:
     with Fleet(scenes.spec_of(3, 1), line) as fleet:
         fleet.start()
-        told = scenes.Told()
-        view = scenes.run(fleet, told=told)
-        assert told.done[:3] == tuple(f"s{shard}-0: set config epoch {shard + 1}" for shard in range(3))
-        # A primary that hears a fresh replica speak with its epoch, and takes it for a primary still, takes a new one.
+        reports = scenes.Told()
+        view = scenes.run(fleet, told=reports)
+        assert reports.done[:3] == tuple(f"s{shard}-0: set config epoch {shard + 1}" for shard in range(3))
+        # The values may differ: a primary bumps its epoch if a new replica that it still considers a primary reports
+        # the same one.
         epochs = {node.config_epoch for node in view.nodes.values() if node.role is Role.PRIMARY}
         assert len(epochs) == 3
         assert min(epochs) > 0
@@ -54,11 +55,11 @@ def test_serves_at_once_where_the_timeout_is_known(line: str) -> None:
     spec = scenes.spec_of(3, 1, node_timeout_ms=15000)
     with Fleet(spec, line, {"cluster-node-timeout": "15000"}) as fleet:
         fleet.start()
-        time.sleep(2.2)  # a server that has just started waits 2 s of its own before it serves
-        told = scenes.Told()
-        view = scenes.run(fleet, told=told)
+        time.sleep(2.2)  # a new server waits 2 s before it serves
+        reports = scenes.Told()
+        view = scenes.run(fleet, told=reports)
         scenes.assert_ready(fleet, view)
-        assert "s0-0: set the node timeout to 500 ms" in told.done, "otherwise it waits for 5 s"
+        assert "s0-0: set the node timeout to 500 ms" in reports.done, "otherwise it waits for 5 s"
         for member in spec.members:
             assert fleet.ask(member, "CONFIG", "GET", "cluster-node-timeout") == ["cluster-node-timeout", "15000"]
 
@@ -69,9 +70,9 @@ def test_puts_back_a_timeout_that_a_dead_run_left_short(line: str) -> None:
         fleet.start()
         scenes.run(fleet)
         fleet.ask(Member(1, 0), "CONFIG", "SET", "cluster-node-timeout", "500")
-        told = scenes.Told()
-        scenes.run(fleet, told=told)
-        assert told.done == (f"s1-0: set the node timeout to {NODE_TIMEOUT_MS} ms",)
+        reports = scenes.Told()
+        scenes.run(fleet, told=reports)
+        assert reports.done == (f"s1-0: set the node timeout to {NODE_TIMEOUT_MS} ms",)
         timeout = fleet.ask(Member(1, 0), "CONFIG", "GET", "cluster-node-timeout")
         assert timeout == ["cluster-node-timeout", str(NODE_TIMEOUT_MS)]
 
@@ -82,23 +83,23 @@ def test_leaves_alone_what_is_right(line: str) -> None:
         fleet.start()
         scenes.run(fleet)
         before = scenes.commands_counted(fleet)
-        told = scenes.Told()
-        view = scenes.run(fleet, told=told)
+        reports = scenes.Told()
+        view = scenes.run(fleet, told=reports)
         scenes.assert_only_reads(before, scenes.commands_counted(fleet))
-        assert told.done == ()
+        assert reports.done == ()
         scenes.assert_ready(fleet, view)
 
 
 def test_adopts_another_even_assignment(line: str) -> None:
-    """A cluster that another tool made, with the odd slot elsewhere, is kept as it is."""
-    made_as = parse_layout({0: "0-5460", 1: "5461-10922", 2: "10923-16383"})
-    with Fleet(Spec("t", 3, 1, made_as, explicit=True), line) as fleet:
+    """An evenly split cluster from another tool is kept, although a different shard has the extra slot."""
+    existing = parse_layout({0: "0-5460", 1: "5461-10922", 2: "10923-16383"})
+    with Fleet(Spec("t", 3, 1, existing, explicit=True), line) as fleet:
         fleet.start()
         scenes.run(fleet)
         before = scenes.commands_counted(fleet)
         view = scenes.run(fleet, scenes.spec_of(3, 1))
         scenes.assert_only_reads(before, scenes.commands_counted(fleet))
-        assert scenes.layout_of(view) == dict(enumerate(made_as))
+        assert scenes.layout_of(view) == dict(enumerate(existing))
 
 
 def rights_needed(line: str) -> list[str]:
@@ -107,13 +108,13 @@ def rights_needed(line: str) -> list[str]:
 
 @core_on("9.1")
 def test_needs_no_other_rights_than_those_listed(line: str) -> None:
-    """Forming and repairing as a user who has just these; nothing is refused (report C5)."""
+    """A user with only the listed commands can form and repair the cluster without an ACL denial."""
     spec = scenes.spec_of(3, 1, node_timeout_ms=15000)
     with Fleet(spec, line, {"cluster-node-timeout": "15000"}) as fleet:
         fleet.start()
-        rights = [f"+{command}" for command in rights_needed(line)]
+        acl_rules = [f"+{command}" for command in rights_needed(line)]
         for member in spec.members:
-            fleet.ask(member, "ACL", "SETUSER", "op", "on", ">secret", "resetkeys", "-@all", *rights)
+            fleet.ask(member, "ACL", "SETUSER", "op", "on", ">secret", "resetkeys", "-@all", *acl_rules)
         fleet.login = Credentials("op", "secret")
         scenes.run(fleet)
         other = str(fleet.ask(Member(1, 0), "CLUSTER", "MYID"))
@@ -121,7 +122,7 @@ def test_needs_no_other_rights_than_those_listed(line: str) -> None:
         fleet.ask(Member(0, 0), "CLUSTER", "DELSLOTS", 9)
         fleet.ask(Member(2, 1), "CLUSTER", "REPLICATE", other)
         fleet.replace(Member(1, 1))
-        fleet.ask(Member(1, 1), "ACL", "SETUSER", "op", "on", ">secret", "resetkeys", "-@all", *rights)
+        fleet.ask(Member(1, 1), "ACL", "SETUSER", "op", "on", ">secret", "resetkeys", "-@all", *acl_rules)
         scenes.assert_ready(fleet, scenes.run(fleet))
         assert [fleet.ask(member, "ACL", "LOG") for member in spec.members] == [[]] * 6
 
@@ -130,8 +131,8 @@ def test_a_missing_right_is_told_by_name(line: str) -> None:
     spec = scenes.spec_of(1, 0)
     with Fleet(spec, line) as fleet:
         fleet.start()
-        rights = [f"+{command}" for command in rights_needed(line) if command != "cluster|addslotsrange"]
-        fleet.ask(Member(0, 0), "ACL", "SETUSER", "op", "on", ">secret", "-@all", *rights)
+        acl_rules = [f"+{command}" for command in rights_needed(line) if command != "cluster|addslotsrange"]
+        fleet.ask(Member(0, 0), "ACL", "SETUSER", "op", "on", ">secret", "-@all", *acl_rules)
         fleet.login = Credentials("op", "secret")
         error = scenes.blocked_reason(fleet)
         assert "s0-0: assign slots 0-16383 failed 5 times" in str(error)
@@ -144,7 +145,7 @@ def test_forms_with_a_password_and_never_tells_it(line: str) -> None:
     secret = 'p"a ss\\w0rd'  # noqa: S105
     with Fleet(scenes.spec_of(3, 1), line, password=secret) as fleet:
         fleet.start()
-        told = scenes.Told()
-        view = scenes.run(fleet, told=told)
+        reports = scenes.Told()
+        view = scenes.run(fleet, told=reports)
         scenes.assert_ready(fleet, view)
-        assert secret not in repr(told.lines) + repr(view) + repr(fleet.dialer) + str(fleet.dialer)
+        assert secret not in repr(reports.lines) + repr(view) + repr(fleet.dialer) + str(fleet.dialer)

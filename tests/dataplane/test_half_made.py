@@ -1,4 +1,4 @@
-"""A forming that was interrupted after any step, with a node lost on top of that, is completed by the next run."""
+"""Interrupted cluster formation: the next reconcile completes it after any step, even if a node was also lost."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import View
 
 SPEC = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS)
-# Steps that forming 3 shards with a replica each takes when they are taken one by one: 3 config epochs, 3 assignments,
-# 15 introductions, 3 attachments, and some to tell slots; tested until after the last one that is always there.
+# Forming 3 shards with one replica each takes 3 config epochs, 3 slot assignments, 15 `CLUSTER MEET`s, 3 `CLUSTER
+# REPLICATE`s and a varying number of slot announcements. The range extends past the last step that always occurs.
 STEPS = range(26)
-# The steps are the same for the older line; every other one is enough to see that its servers take them alike.
+# Valkey 8.1 takes the same steps, so every second one is enough.
 CASES = [*(("9.1", steps) for steps in STEPS), *(("8.1", steps) for steps in STEPS[::2])]
 
 
 def write_where_safe(fleet: Fleet, view: View, dropped: Member) -> dict[str, str]:
-    """Write keys to every primary that serves already, but not where the node to be dropped is to be the only copy."""
+    """Write keys to every serving primary, except where `dropped` would hold the only copy."""
     keys: dict[str, str] = {}
     for member, node in view.nodes.items():
         only_copy = member == dropped and not scenes.replicas_of(view, node)
@@ -49,10 +49,10 @@ def test_completes_what_was_interrupted_and_lost_a_node(line: str, steps: int) -
 
 @pytest.mark.parametrize(("line", "rounds"), [("9.1", 1), ("8.1", 3), ("9.1", 4), ("8.1", 6), ("9.1", 8)])
 def test_completes_what_was_interrupted_between_rounds(line: str, rounds: int) -> None:
-    left = iter(range(rounds))
+    remaining = iter(range(rounds))
 
     def may_go_on() -> None:
-        if next(left, None) is None:
+        if next(remaining, None) is None:
             raise errors.Interrupted("the parent process is gone")
 
     with Fleet(SPEC, line) as fleet:
@@ -67,7 +67,7 @@ def test_completes_what_was_interrupted_between_rounds(line: str, rounds: int) -
 
 @core_on("9.1")
 def test_completes_nodes_that_know_different_parts(line: str) -> None:
-    """Two halves that have met only among themselves, slots assigned in one, a replica attached in the other."""
+    """Two halves have met only among themselves, and each has some slots assigned."""
     with Fleet(SPEC, line) as fleet:
         fleet.start()
         one, other = SPEC.members[:3], SPEC.members[3:]
@@ -102,7 +102,7 @@ def test_attaches_to_the_member_that_owns_the_slots_whatever_its_ordinal(line: s
 
 
 def test_goes_on_without_a_pod_that_never_comes() -> None:
-    """The rest is completed; what is missing is named in the end (report C12)."""
+    """The rest of the cluster is formed, and the error names the missing member."""
     with Fleet(SPEC, "9.1") as fleet:
         fleet.start(*(member for member in SPEC.members if member != Member(2, 1)))
         with pytest.raises(errors.DeadlineExceeded, match="s2-1: wait until it has a running Pod") as caught:

@@ -1,4 +1,4 @@
-"""Roles that move as planned, under a writer, and members that are taken out: no acknowledged write is lost."""
+"""Cluster switchovers and replica removal under a concurrent writer: no acknowledged write is lost."""
 
 from __future__ import annotations
 
@@ -40,14 +40,14 @@ def handed_over(shard: int) -> str:
 def test_roles_move_under_a_writer_and_nothing_acknowledged_is_lost(line: str) -> None:
     with Fleet(SPEC, line) as fleet:
         scenes.run_fresh(fleet)
-        told = scenes.Told()
+        reports = scenes.Told()
         with Writer(fleet) as writer:
-            view = scenes.run(fleet, WANTED, told=told)
+            view = scenes.run(fleet, WANTED, told=reports)
         scenes.assert_ready(fleet, view, WANTED)
         assert roles(view) == {0: 1, 1: 1, 2: 1}
-        # On a busy machine servers may give one up, so that it is asked for again, and shards are ready in any order.
-        asked = {line.removesuffix(AGAIN) for line in told.done if "role over" in line}
-        assert asked == {handed_over(shard) for shard in range(3)}
+        # On a loaded machine, a switchover may time out and be retried, and shards become ready in any order.
+        requested = {line.removesuffix(AGAIN) for line in reports.done if "role over" in line}
+        assert requested == {handed_over(shard) for shard in range(3)}
         assert writer.lost() == []
         before = scenes.commands_counted(fleet)
         scenes.run(fleet, WANTED)
@@ -55,7 +55,7 @@ def test_roles_move_under_a_writer_and_nothing_acknowledged_is_lost(line: str) -
 
 
 def test_a_replica_that_has_just_come_takes_over_without_a_pause(line: str) -> None:
-    """As in every roll: the replica's Pod is new, and takes the role as soon as it is in sync."""
+    """As in a rolling update, the replica's Pod is new and is promoted as soon as it is in sync."""
     spec = replace(SPEC, node_timeout_ms=5000)
     with Fleet(spec, line, {"cluster-node-timeout": "5000"}) as fleet:
         scenes.run_fresh(fleet)
@@ -69,10 +69,10 @@ def test_a_replica_that_has_just_come_takes_over_without_a_pause(line: str) -> N
                 took_s = time.monotonic() - began
             assert roles(view)[shard] == 1
             assert written.errors == []
-            # Asked for too early, it is given up after 5 s.
+            # A switchover that is requested too early times out after 5 s.
             assert took_s < 4.5
             gaps.append(written.gap_s)
-        # With a stream that is held back it is 0.7 s, mostly.
+        # If the primary delays the replication stream, the gap is usually 0.7 s.
         assert sorted(gaps)[1] < 0.5
 
 
@@ -105,7 +105,7 @@ def test_a_handover_that_took_place_already_is_no_error(line: str) -> None:
 
 
 def await_busy(fleet: Fleet, member: Member) -> None:
-    """Return when a server doesn't answer at once."""
+    """Wait until the server of `member` stops responding within 0.2 s."""
     deadline = time.monotonic() + 20
     with valkey.Valkey(host=fleet.servers[member].address, port=PORT, socket_timeout=0.2) as client:
         while True:
@@ -118,30 +118,30 @@ def await_busy(fleet: Fleet, member: Member) -> None:
 
 
 def test_a_handover_that_servers_give_up_is_told_as_such_and_asked_for_again(line: str) -> None:
-    """A server agrees at once, and when it gives up it says so in its log alone. Here its primary is busy meanwhile."""
+    """`CLUSTER FAILOVER` returns OK at once and reports a timeout only in the log. Here the primary is blocked."""
     spec = replace(SPEC, node_timeout_ms=5000)
-    wanted, primary, heir = replace(spec, primaries={1: 1}), Member(1, 0), Member(1, 1)
+    wanted, primary, replica = replace(spec, primaries={1: 1}), Member(1, 0), Member(1, 1)
     with Fleet(spec, line, {"cluster-node-timeout": "5000"}) as fleet:
         scenes.run_fresh(fleet)
-        fleet.ask(heir, "CONFIG", "SET", "cluster-manual-failover-timeout", 100)
+        fleet.ask(replica, "CONFIG", "SET", "cluster-manual-failover-timeout", 100)
         busy = threading.Thread(target=fleet.ask, args=(primary, "DEBUG", "SLEEP", "2.5"))
-        told: list[str] = []
-        called_for: list[Plan] = []
+        messages: list[str] = []
+        plans: list[Plan] = []
 
         def decide(spec: Spec, view: View) -> Plan:
-            what = plan(spec, view)
-            if isinstance(what, Steps) and Switchover(heir, primary) in what.actions:
-                called_for.append(what)
-                # Called for by two looks, it is carried out.
-                if len(called_for) == 2:
+            next_plan = plan(spec, view)
+            if isinstance(next_plan, Steps) and Switchover(replica, primary) in next_plan.actions:
+                plans.append(next_plan)
+                # The step is applied once two consecutive plans contain it.
+                if len(plans) == 2:
                     busy.start()
                     await_busy(fleet, primary)
-            return what
+            return next_plan
 
         def listen(progress: Progress) -> None:
-            told.extend(step.message for step in progress.new if step.step_type is Switchover)
+            messages.extend(step.message for step in progress.new if step.step_type is Switchover)
             if busy.ident and not busy.is_alive():
-                fleet.ask(heir, "CONFIG", "SET", "cluster-manual-failover-timeout", 5000)
+                fleet.ask(replica, "CONFIG", "SET", "cluster-manual-failover-timeout", 5000)
 
         with Writer(fleet) as writer:
             view = converge(
@@ -155,8 +155,8 @@ def test_a_handover_that_servers_give_up_is_told_as_such_and_asked_for_again(lin
             )
             busy.join()
         assert roles(view) == {0: 0, 1: 1, 2: 0}
-        assert told[0] == handed_over(1)
-        assert set(told[1:]) == {f"{handed_over(1)}{AGAIN}"}
+        assert messages[0] == handed_over(1)
+        assert set(messages[1:]) == {f"{handed_over(1)}{AGAIN}"}
         assert writer.lost() == []
 
 
@@ -185,7 +185,7 @@ def test_primaries_retreat_before_members_go_and_these_are_forgotten(line: str) 
             return plan_retreat(spec, view, keep=2)
 
         with Writer(fleet) as writer:
-            # A run that was stopped between its two roles: the next one goes on.
+            # Simulate a run that stopped between its two switchovers. The next run continues.
             assert scenes.take_steps(fleet, 1, wide, retreat) == 1
             view = converge(
                 wide,
@@ -196,18 +196,18 @@ def test_primaries_retreat_before_members_go_and_these_are_forgotten(line: str) 
                 may_go_on=lambda: None,
                 decide=retreat,
             )
-            found = roles(view)
-            assert max(found.values()) < 2
-            assert found[1] == 1, "one that stays keeps its role"
+            final_roles = roles(view)
+            assert max(final_roles.values()) < 2
+            assert final_roles[1] == 1, "one that stays keeps its role"
             fleet.stop(*(Member(shard, 2) for shard in range(3)))
             view = scenes.run(fleet, SPEC)
         scenes.assert_ready(fleet, view, SPEC)
-        assert roles(view) == found
+        assert roles(view) == final_roles
         assert writer.lost() == []
 
 
 def test_roles_alone_are_moved_though_a_former_primary_cannot_follow() -> None:
-    """An older server may be unable to follow a newer one: the roll replaces it next."""
+    """An older server may be unable to replicate from a newer one. The rolling update replaces it next."""
     with Fleet(SPEC, "8.1") as fleet:
         scenes.run_fresh(fleet)
         with Writer(fleet) as writer:

@@ -1,4 +1,4 @@
-"""A cluster that was right and is so no more: it heals, or is repaired, and no key is lost."""
+"""Recovery of a damaged cluster, by its own failover or by a reconcile, without losing keys."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SPEC = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
 
 
 def formed(fleet: Fleet) -> tuple[View, dict[str, str]]:
-    """Start and form a fleet and write some keys to every shard."""
+    """Start and form the cluster, and write keys to every shard. Return the observed state and the keys."""
     fleet.start()
     view = scenes.run(fleet)
     keys: dict[str, str] = {}
@@ -30,7 +30,7 @@ def formed(fleet: Fleet) -> tuple[View, dict[str, str]]:
 
 @core_on("9.1")
 def test_keeps_the_roles_after_a_failover(line: str) -> None:
-    """Ordinal 1 stays primary (report C7)."""
+    """The promoted member with ordinal 1 stays the primary."""
     with Fleet(SPEC, line) as fleet:
         _, keys = formed(fleet)
         scenes.fail_over(fleet, Member(1, 1))
@@ -45,7 +45,7 @@ def test_keeps_the_roles_after_a_failover(line: str) -> None:
 
 @core_on("9.1")
 def test_awaits_a_failover_and_attaches_the_empty_successor(line: str) -> None:
-    """A primary's Pod comes back empty under a new id while the others elect its replica (reports C6, C15)."""
+    """A primary's Pod returns empty with a new node ID while its replica is being elected."""
     with Fleet(SPEC, line) as fleet:
         before, keys = formed(fleet)
         fleet.replace(Member(0, 0))
@@ -61,10 +61,10 @@ def test_attaches_a_replica_to_its_own_shards_primary(line: str) -> None:
         before, keys = formed(fleet)
         wrong = before.nodes[Member(2, 0)].node_id
         fleet.ask(Member(0, 1), "CLUSTER", "REPLICATE", wrong)
-        told = scenes.Told()
-        view = scenes.run(fleet, told=told)
+        reports = scenes.Told()
+        view = scenes.run(fleet, told=reports)
         scenes.assert_ready(fleet, view)
-        assert told.done == ("s0-1: replicate s0-0",)
+        assert reports.done == ("s0-1: replicate s0-0",)
         assert scenes.read(fleet, list(keys)) == keys
 
 
@@ -91,7 +91,7 @@ def test_attaches_a_replica_that_was_detached_by_hand() -> None:
 
 @pytest.mark.parametrize("slots", [(5461, 6000), (5461, 10921)])
 def test_assigns_slots_again_that_were_deleted_by_hand(line: str, slots: tuple[int, int]) -> None:
-    """Part of a shard's slots, or all: its keys are still there, and nothing needs consent."""
+    """Whether some or all slots of a shard were deleted, its keys still exist, so no consent is needed."""
     with Fleet(SPEC, line) as fleet:
         _, keys = formed(fleet)
         for member in SPEC.members:
@@ -105,7 +105,7 @@ def test_assigns_slots_again_that_were_deleted_by_hand(line: str, slots: tuple[i
 
 
 def test_heals_though_it_was_interrupted_after_any_step(line: str) -> None:
-    """Three faults at once, as many steps of their repair as in turn, and another run."""
+    """Inject three faults, apply one more repair step in each iteration, and finish with a full reconcile."""
     with Fleet(SPEC, line) as fleet:
         before, keys = formed(fleet)
         wrong = before.nodes[Member(1, 0)].node_id
@@ -126,16 +126,16 @@ def test_heals_though_it_was_interrupted_after_any_step(line: str) -> None:
 
 
 def test_has_a_restarted_replica_elected_that_would_not_ask_for_it(line: str) -> None:
-    """A primary's volume is lost while its replica is down: to the server the replica's data is of unknown age."""
+    """The primary's volume is lost while its replica is down, so Valkey cannot tell the age of the replica's data."""
     with Fleet(SPEC, line, {"appendonly": "yes", "appendfsync": "always"}) as fleet:
         before, keys = formed(fleet)
         fleet.stop(Member(0, 0), Member(0, 1))
         fleet.resume(Member(0, 1))
         fleet.start(Member(0, 0))
-        told = scenes.Told()
-        view = scenes.run(fleet, told=told)
+        reports = scenes.Told()
+        view = scenes.run(fleet, told=reports)
         scenes.assert_ready(fleet, view)
-        assert "s0-1: ask to be elected primary, its primary is gone" in told.done
+        assert "s0-1: ask to be elected primary, its primary is gone" in reports.done
         assert scenes.primaries(view)[0] == Member(0, 1)
         assert view.nodes[Member(0, 1)].node_id == before.nodes[Member(0, 1)].node_id
         assert scenes.read(fleet, list(keys)) == keys
@@ -156,21 +156,21 @@ def test_frees_a_member_of_a_shard_all_of_which_replicate_another(line: str) -> 
 
 
 def test_forgets_an_entry_of_a_node_that_is_gone(line: str) -> None:
-    """On all members in one round, so that none brings it back (report C6)."""
+    """All members forget the stale node in one pass, so that gossip cannot reintroduce it."""
     with Fleet(SPEC, line) as fleet:
         before, _ = formed(fleet)
         gone = before.nodes[Member(2, 1)].node_id
         fleet.replace(Member(2, 1))
         view = scenes.run(fleet)
         scenes.assert_ready(fleet, view)
-        time.sleep(2.0)  # gossip would bring it back by now
+        time.sleep(2.0)  # long enough for gossip to reintroduce it
         for member in SPEC.members:
             assert gone not in str(fleet.ask(member, "CLUSTER", "NODES"))
 
 
 @core_on("9.1")
 def test_members_find_each_other_after_all_changed_their_addresses(line: str) -> None:
-    """Every Pod restarts with its data under a new address: same ids, same roles, keys kept (report C1)."""
+    """Every Pod restarts on its data with a new address. Node IDs and keys are preserved."""
     with Fleet(SPEC, line, {"appendonly": "yes", "appendfsync": "always"}) as fleet:
         before, keys = formed(fleet)
         fleet.restart(*SPEC.members)
@@ -182,7 +182,7 @@ def test_members_find_each_other_after_all_changed_their_addresses(line: str) ->
 
 
 def test_never_meets_an_address_that_now_belongs_to_another(line: str) -> None:
-    """What was our member's address is another instance's now; the two don't merge (report C2)."""
+    """Another instance reuses the address of a former member. The two clusters must not merge."""
     with Fleet(SPEC, line) as fleet, Fleet(Spec("u", 3, 0, scenes.spec_of(3, 0).layout), line) as other:
         formed(fleet)
         old = fleet.servers[Member(0, 1)].address
@@ -204,7 +204,7 @@ def test_never_meets_an_address_that_now_belongs_to_another(line: str) -> None:
 
 @core_on("9.1")
 def test_asks_for_consent_before_lost_slots_go_to_an_empty_node(line: str) -> None:
-    """A shard of a formed instance has lost every copy: nothing is given away until a person agrees."""
+    """A shard of a formed cluster lost every copy. Its slots are not reassigned without `allowDataLoss`."""
     spec = scenes.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
     with Fleet(spec, line) as fleet:
         _, keys = formed(fleet)
@@ -225,7 +225,7 @@ def test_asks_for_consent_before_lost_slots_go_to_an_empty_node(line: str) -> No
 
 
 def test_slots_of_a_shard_that_came_back_undeclared_take_consent(line: str) -> None:
-    """The volumes of a destroyed instance, brought up again with fewer shards."""
+    """The volumes of a destroyed instance are reused with fewer shards."""
     with Fleet(scenes.spec_of(4, 0), line) as fleet:
         fleet.start()
         scenes.run(fleet)
@@ -238,7 +238,7 @@ def test_slots_of_a_shard_that_came_back_undeclared_take_consent(line: str) -> N
 
 
 def test_forms_again_when_every_member_came_back_empty(line: str) -> None:
-    """Nothing is left that consent could protect."""
+    """No consent is needed, because no data is left to protect."""
     with Fleet(SPEC, line) as fleet:
         formed(fleet)
         fleet.stop(*SPEC.members)
@@ -249,7 +249,7 @@ def test_forms_again_when_every_member_came_back_empty(line: str) -> None:
 
 
 def test_says_that_the_majority_is_lost_for_good(line: str) -> None:
-    """Two of three primaries are replaced by empty nodes at once: their replicas can't be elected (report C10)."""
+    """Two of three primaries are replaced by empty nodes at once, so no replica can be elected."""
     with Fleet(SPEC, line) as fleet:
         _, keys = formed(fleet)
         fleet.stop(Member(0, 0), Member(1, 0))
@@ -261,7 +261,7 @@ def test_says_that_the_majority_is_lost_for_good(line: str) -> None:
 
 
 def test_one_broken_shard_keeps_no_other_from_being_repaired(line: str) -> None:
-    """Report C9."""
+    """Shard 0 is blocked on data loss, and the misattached replica of shard 2 is still repaired."""
     spec = scenes.spec_of(4, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
     with Fleet(spec, line) as fleet:
         before, _ = formed(fleet)
@@ -273,27 +273,27 @@ def test_one_broken_shard_keeps_no_other_from_being_repaired(line: str) -> None:
         view = caught.value.view
         assert view is not None
         assert view.nodes[Member(2, 1)].primary_id == view.nodes[Member(2, 0)].node_id
-        found = report(spec, view)
-        assert found.primaries == {f"s{shard}": f"t-s{shard}-0" for shard in (1, 2, 3)}
+        status = report(spec, view)
+        assert status.primaries == {f"s{shard}": f"t-s{shard}-0" for shard in (1, 2, 3)}
 
 
 @core_on("9.1")
 def test_closes_slots_that_were_left_open_without_moving_a_key(line: str) -> None:
-    """On the primaries and on their replicas (reports C4, C18)."""
+    """The slots are closed on the primaries and on their replicas."""
     with Fleet(SPEC, line) as fleet:
         before, keys = formed(fleet)
-        one, other = before.nodes[Member(0, 0)].node_id, before.nodes[Member(1, 0)].node_id
+        source_id, other = before.nodes[Member(0, 0)].node_id, before.nodes[Member(1, 0)].node_id
         fleet.ask(Member(0, 0), "CLUSTER", "SETSLOT", 77, "MIGRATING", other)
-        fleet.ask(Member(1, 0), "CLUSTER", "SETSLOT", 77, "IMPORTING", one)
+        fleet.ask(Member(1, 0), "CLUSTER", "SETSLOT", 77, "IMPORTING", source_id)
         for member in SPEC.members[:4]:
-            await_open(fleet, member)  # their replicas open the slot too
+            await_open(fleet, member)  # replicas open the slot too
         view = scenes.run(fleet)
         scenes.assert_ready(fleet, view)
         assert scenes.read(fleet, list(keys)) == keys
 
 
 def test_closes_a_slot_that_only_a_replica_still_has_open(line: str) -> None:
-    """It was cut off when its primary closed the slot, and a full copy doesn't tell it (report C18)."""
+    """The replica was disconnected when its primary closed the slot, and a full sync leaves it open."""
     with Fleet(SPEC, line, {"repl-backlog-size": "16384"}) as fleet:
         before, keys = formed(fleet)
         primary, replica = Member(0, 0), Member(0, 1)
@@ -306,15 +306,15 @@ def test_closes_a_slot_that_only_a_replica_still_has_open(line: str) -> None:
             for number in range(200):
                 client.set(scenes.key_in(SPEC.layout[0], number % 20), "x" * 1000)
         fleet.servers[replica].thaw()
-        told = scenes.Told()
-        view = scenes.run(fleet, told=told)
+        reports = scenes.Told()
+        view = scenes.run(fleet, told=reports)
         scenes.assert_ready(fleet, view)
-        assert "s0-0: close slot 77" in told.done
+        assert "s0-0: close slot 77" in reports.done
         assert len(scenes.read(fleet, list(keys))) == len(keys)
 
 
 def await_open(fleet: Fleet, member: Member) -> None:
-    """Return once a member has a slot open."""
+    """Wait until `member` has a slot in the MIGRATING or IMPORTING state."""
     deadline = time.monotonic() + 10
     while not ((node := scenes.look(fleet).nodes[member]).migrating or node.importing):
         assert time.monotonic() < deadline
@@ -325,12 +325,12 @@ def await_open(fleet: Fleet, member: Member) -> None:
 def test_finishes_a_half_moved_slot_and_brings_it_home(line: str) -> None:
     with Fleet(SPEC, line) as fleet:
         before, _ = formed(fleet)
-        one, other = before.nodes[Member(0, 0)].node_id, before.nodes[Member(1, 0)].node_id
+        source_id, other = before.nodes[Member(0, 0)].node_id, before.nodes[Member(1, 0)].node_id
         slot = 77
         key = scenes.key_in(SPEC.layout[0] & scenes.SlotSet.span(slot, slot), 0)
         fleet.ask(Member(0, 0), "SET", key, "stays")
         fleet.ask(Member(0, 0), "CLUSTER", "SETSLOT", slot, "MIGRATING", other)
-        fleet.ask(Member(1, 0), "CLUSTER", "SETSLOT", slot, "IMPORTING", one)
+        fleet.ask(Member(1, 0), "CLUSTER", "SETSLOT", slot, "IMPORTING", source_id)
         target = fleet.servers[Member(1, 0)]
         fleet.ask(Member(0, 0), "MIGRATE", target.address, 7379, key, 0, 5000)
         view = scenes.run(fleet)

@@ -1,4 +1,4 @@
-"""Writes held on real servers, and all of them stopped at once: every disk alone then has everything."""
+"""Pausing writes on real servers and then stopping them all at once: each disk has every acknowledged write."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ SPEC = scenes.spec_of(3, 1)
 
 
 class Writing:
-    """Writes to one primary as fast as it goes; `acknowledged` counts what it said yes to."""
+    """A thread that writes to one primary as fast as possible. `acknowledged` counts the successful writes."""
 
     def __init__(self, fleet: Fleet, member: Member, slot: str) -> None:
         self.acknowledged = 0
@@ -79,7 +79,7 @@ def come_to_rest(fleet: Fleet, primaries: Collection[Member]) -> View:
 
 
 def terminate(fleet: Fleet) -> None:
-    """SIGTERM for all, and wait for their ends."""
+    """Send SIGTERM to all servers, and wait until they exit."""
     processes = [server.process for server in fleet.servers.values() if server.process]
     for process in processes:
         process.terminate()
@@ -90,7 +90,7 @@ def terminate(fleet: Fleet) -> None:
 
 
 def role_on_disk(fleet: Fleet, member: Member) -> Role:
-    """What a stopped server was in the end, by its node table."""
+    """Return the last role of a stopped server, from its nodes.conf."""
     lines = (fleet.servers[member].directory / "nodes.conf").read_text().splitlines()
     flags = next(line.split()[2] for line in lines if "myself" in line)
     return Role.PRIMARY if "master" in flags else Role.REPLICA
@@ -175,8 +175,8 @@ def test_who_gives_no_answer_for_a_moment_is_told_all_the_same(line: str) -> Non
 def test_it_needs_no_other_rights_than_those_listed(line: str) -> None:
     with Fleet(scenes.spec_of(1, 0), line) as fleet:
         fleet.start()
-        rights = [f"+{command}" for command in COMMANDS_NEEDED_TO_HOLD]
-        fleet.ask(Member(0, 0), "ACL", "SETUSER", "op", "on", ">secret", "resetkeys", "-@all", *rights)
+        acl_rules = [f"+{command}" for command in COMMANDS_NEEDED_TO_HOLD]
+        fleet.ask(Member(0, 0), "ACL", "SETUSER", "op", "on", ">secret", "resetkeys", "-@all", *acl_rules)
         fleet.login = Credentials("op", "secret")
         assert tell_settings(fleet.dialer, fleet.directory(), AT_REST) == {}
         assert hold_writes(fleet.dialer, fleet.directory(), for_s=1) == {}

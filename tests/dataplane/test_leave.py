@@ -1,4 +1,4 @@
-"""What a shard that leaves leaves behind: nothing on its disks, and of members that are out of reach no memory."""
+"""Removal of a shard: its disks end up empty, and its unreachable members are forgotten."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from valkeyctl.dataplane.slots import parse_layout
 
 
 def declared(shards: int, layout: dict[int, str]) -> Spec:
-    """A formed instance of so many shards, with a replica each."""
+    """Return the spec of a formed cluster with an explicit layout and one replica per shard."""
     return Spec("t", shards, 1, parse_layout(layout), explicit=True, formed=True, node_timeout_ms=NODE_TIMEOUT_MS)
 
 
-#: Who leaves has few slots: how many there are to move decides only how long it takes.
+#: The leaving shard has few slots, because their number affects only the duration of the test.
 THREE = declared(3, {0: "0-8191", 1: "8192-16283", 2: "16284-16383"})
 TWO = declared(2, {0: "0-8191,16284-16333", 1: "8192-16283,16334-16383"})
 LONG_S = 120.0
@@ -30,7 +30,7 @@ LONG_S = 120.0
 @pytest.mark.parametrize("gone", [Member(2, 0), Member(2, 1)], ids=["primary", "replica"])
 @pytest.mark.parametrize("how", ["killed", "frozen"])
 def test_who_is_out_of_reach_while_its_shard_leaves_is_forgotten(line: str, gone: Member, how: str) -> None:
-    # Before 9.0 a server that sets a slot waits up to 2 s for replicas, as long as it believes them to be there.
+    # Before 9.0, `CLUSTER SETSLOT` waits up to 2 s for replicas while the server still considers them connected.
     options = {"repl-timeout": "6", "repl-ping-replica-period": "2"} if how == "frozen" else {}
     with Fleet(THREE, line, options) as fleet:
         scenes.run_fresh(fleet)
@@ -54,7 +54,7 @@ def test_who_is_out_of_reach_while_its_shard_leaves_is_forgotten(line: str, gone
     ids=["log", "snapshot"],
 )
 def test_the_disks_of_who_has_left_are_empty(line: str, options: dict[str, str]) -> None:
-    """They come back with the shard, where they are kept, and have nothing that could be believed."""
+    """Retained volumes are reused if the shard is added again, so they must not contain stale keys."""
     with Fleet(THREE, line, options) as fleet:
         scenes.run_fresh(fleet)
         keys = scenes.write(fleet, Member(2, 0), THREE.layout[2])
@@ -71,7 +71,7 @@ def test_the_disks_of_who_has_left_are_empty(line: str, options: dict[str, str])
 
 
 class Asking(Background):
-    """A client that asks one server for a key over and over. `told`: when, and the first word of the answer."""
+    """A client that polls one key on one server. `told` lists the time and the value or error code of each reply."""
 
     def __init__(self, fleet: Fleet, member: Member, key: str) -> None:
         super().__init__()
@@ -82,22 +82,22 @@ class Asking(Background):
         with self._client as client:
             while not self._ending.is_set():
                 try:
-                    answer = str(client.get(self._key))
+                    reply = str(client.get(self._key))
                 except valkey.ResponseError as error:
-                    answer = str(error).split(" ")[0]
-                self.told.append((time.monotonic(), answer))
+                    reply = str(error).split(" ")[0]
+                self.told.append((time.monotonic(), reply))
                 time.sleep(0.005)
 
 
 @core_on("9.1")
 def test_who_leaves_sends_clients_on_before_it_knows_nobody_any_more(line: str) -> None:
-    """Afterwards it answers CLUSTERDOWN, for which libraries wait a while, or which they hand to the application."""
+    """After leaving, it replies CLUSTERDOWN, which makes client libraries back off or fail the request."""
     with Fleet(THREE, line) as fleet:
         scenes.run_fresh(fleet)
         (key,) = scenes.write(fleet, Member(2, 0), THREE.layout[2], 1)
         spec = replace(TWO, leaving=THREE.shard_members(2))
-        with Asking(fleet, Member(2, 0), key) as asking:
+        with Asking(fleet, Member(2, 0), key) as poller:
             scenes.assert_ready(fleet, scenes.run(fleet, spec, deadline_s=LONG_S), spec)
-        sent_on = [at for at, answer in asking.told if answer == "MOVED"]
-        assert sent_on[-1] - sent_on[0] > 0.5, [answer for _, answer in asking.told][-20:]
-        assert asking.told[-1][1] == "CLUSTERDOWN"
+        redirected_at = [at for at, reply in poller.told if reply == "MOVED"]
+        assert redirected_at[-1] - redirected_at[0] > 0.5, [reply for _, reply in poller.told][-20:]
+        assert poller.told[-1][1] == "CLUSTERDOWN"

@@ -1,4 +1,4 @@
-"""Connections to members, of which some give no answer in time."""
+"""The connection pool's handling of members that time out."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ MEMBER = Member(0, 0)
 
 
 def test_a_talk_that_was_given_up_leaves_the_next_one_alone(line: str) -> None:
-    # Its thread lives on until it hears that its connection is closed, and by then another one may be talking.
+    # The thread of a timed-out call runs until it notices its closed connection, by which time a new call may have
+    # begun.
     with Fleet(scenes.spec_of(1, 0), line) as fleet:
         fleet.start()
         may_end, threads = threading.Event(), list[threading.Thread]()
@@ -30,7 +31,7 @@ def test_a_talk_that_was_given_up_leaves_the_next_one_alone(line: str) -> None:
             threads[0].join(10)
             return session.ask([("PING",)])
 
-        with ConnectionPool(fleet.dialer, timeout_s=1, max_parallel=8) as links:
-            assert isinstance(links.each(fleet.directory(), given_up)[MEMBER], NoAnswer)
-            assert links.each(fleet.directory(), next_one) == {MEMBER: [b"PONG"]}
+        with ConnectionPool(fleet.dialer, timeout_s=1, max_parallel=8) as pool:
+            assert isinstance(pool.each(fleet.directory(), given_up)[MEMBER], NoAnswer)
+            assert pool.each(fleet.directory(), next_one) == {MEMBER: [b"PONG"]}
             assert not threads[0].is_alive()

@@ -1,4 +1,4 @@
-"""Into a pause and out of it under a writer, by an `up` that is killed after each of its steps in turn."""
+"""Pausing and resuming an instance under a writer, with `pulumi up` killed after each step in turn."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from valkeyctl.operations import pause
 from valkeyctl.operations import paused as resting
 from valkeyctl.providers.slots import SlotAssignmentProvider
 
-#: All that is written on the way, to the servers and to Kubernetes, but for the StatefulSets.
+#: The functions that write to the servers or to Kubernetes, by module. StatefulSet scaling is counted separately.
 WRITES = {
     pause: ("tell_paused", "write_status", "tell_settings", "hold_writes", "release_writes"),
     resting: ("write_status", "write_declared"),
@@ -30,14 +30,14 @@ WRITES = {
 
 @dataclass
 class Stack:
-    """An instance with volumes, and what Pulumi's state has of it: nothing of an `up` that was killed."""
+    """A persistent instance and its outputs in the Pulumi state. A killed `pulumi up` leaves the outputs unchanged."""
 
     scene: Scene
     killer: Killer
     outs: dict[str, Any]
 
     def up(self, *, paused: bool) -> None:
-        """The resources in Pulumi's order: `Preflight`, each StatefulSet that has another size, the topology."""
+        """Simulate `pulumi up` in dependency order: `Preflight`, StatefulSets that change size, `SlotAssignment`."""
         prepare(self.scene, paused=paused)
         for shard in range(SHARDS):
             if (Member(shard, 0) in self.scene.fleet.directory()) == paused:
@@ -47,7 +47,7 @@ class Stack:
         self.outs = SlotAssignmentProvider().update("valkey/sessions", self.outs, inputs).outs or {}
 
     def assert_is(self, *, paused: bool) -> None:
-        """As declared, to Pulumi, to the agents and to clients."""
+        """Assert that the Pulumi outputs, the agents' desired state and client writes all match `paused`."""
         assert self.outs["phase"] == self.scene.status["phase"] == ("Paused" if paused else "Ready")
         assert told_agents(self.scene).paused is paused
         assert not prepare(self.scene, paused=paused), "another `up` has nothing to do"
@@ -67,10 +67,11 @@ class Stack:
 def test_killed_after_any_step_the_next_up_ends_it_and_nothing_is_lost(
     fake: FakeApi, monkeypatch: pytest.MonkeyPatch, line: str, steps: set[str], *, pauses: bool, revert: bool
 ) -> None:
-    """The even steps on one line of servers and the odd ones on the other, and the other way round where it is
-    reverted: each line comes to every step, and so does each way to go on.
+    """One Valkey version covers the even steps and the other the odd steps; they swap when reverting.
+
+    Each version, and each of resuming and reverting, therefore covers every step.
     """
-    # No agents are here, who would bring members together that came back with new addresses.
+    # There are no agents here to reconnect members that restart with new addresses, so shorten the wait for that.
     monkeypatch.setattr(pause, "WHOLE_S", 2.0)
     killer = Killer()
     for module, names in WRITES.items():

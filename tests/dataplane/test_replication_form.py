@@ -1,4 +1,4 @@
-"""One dataset comes into being, from whatever an earlier run has left, on real servers."""
+"""Forming a replication group of real servers, from scratch or after an interrupted run."""
 
 from __future__ import annotations
 
@@ -30,9 +30,9 @@ def test_members_that_follow_nobody_become_a_primary_and_its_replicas(line: str,
         assert datasets.primary_of(dataset, view) == FIRST
         keys = dataset.write(FIRST, "a")
         assert all(dataset.holds(member, keys) for member in dataset.spec.members)
-        told = Told()
-        datasets.run(dataset, told=told)
-        assert not told.done, "at the goal there is nothing to do"
+        reports = Told()
+        datasets.run(dataset, told=reports)
+        assert not reports.done, "at the goal there is nothing to do"
 
 
 def test_the_member_that_is_wished_for_begins(line: str) -> None:
@@ -78,13 +78,13 @@ def test_members_come_and_go_and_the_role_leaves_before_who_has_it(line: str) ->
 
 @core_on("9.1")
 def test_the_commands_named_are_enough(line: str) -> None:
-    """A user with these rights alone forms a dataset and hands the role over; no server has refused it anything."""
+    """A user with only the listed commands can form the group and switch over without an ACL denial."""
     login = Credentials("operator", "secret")
-    rights = [f"+{command}" for command in COMMANDS_NEEDED]
+    acl_rules = [f"+{command}" for command in COMMANDS_NEEDED]
     with Dataset(spec_of(1), line, login=login) as dataset:
         dataset.start()
         for member in dataset.spec.members:
-            dataset.ask(member, "ACL", "SETUSER", "operator", "on", ">secret", *rights)
+            dataset.ask(member, "ACL", "SETUSER", "operator", "on", ">secret", *acl_rules)
         datasets.run(dataset)
         dataset.spec = spec_of(1, primary=1, formed=True)
         assert datasets.primary_of(dataset, datasets.run(dataset)) == SECOND
@@ -114,18 +114,18 @@ def test_a_silent_member_is_unreachable_and_not_absent() -> None:
         outcome = view.outcomes[SECOND]
         assert isinstance(outcome, Unreachable)
         assert outcome.why is Why.NO_ANSWER
-        found = report(spec_of(1, formed=True), view)
-        assert (found.phase, found.primary) == (Phase.DEGRADED, "t-s0-0")
-        assert found.condition("MembersPresent").reason == "NoAnswer"
+        status = report(spec_of(1, formed=True), view)
+        assert (status.phase, status.primary) == (Phase.DEGRADED, "t-s0-0")
+        assert status.condition("MembersPresent").reason == "NoAnswer"
         dataset.servers[SECOND].thaw()
         assert datasets.primary_of(dataset, datasets.run(dataset)) == Member(0, 0)
 
 
 @pytest.mark.parametrize("missing", COMMANDS_NEEDED)
 def test_each_of_the_commands_named_is_needed(missing: str) -> None:
-    """Without it a server refuses something, and that alone."""
+    """Without the command `missing`, the ACL log shows denials of that command and no other."""
     login = Credentials("operator", "secret")
-    rights = [f"+{command}" for command in COMMANDS_NEEDED if command != missing]
+    acl_rules = [f"+{command}" for command in COMMANDS_NEEDED if command != missing]
     with Dataset(spec_of(1, primary=1), NEWEST, login=login) as dataset:
         dataset.start(FIRST, replicaof=None)
         dataset.start(SECOND, replicaof=dataset.servers[FIRST].host)
@@ -137,7 +137,7 @@ def test_each_of_the_commands_named_is_needed(missing: str) -> None:
             Promote(SECOND),
         )
         for member in dataset.spec.members:
-            dataset.ask(member, "ACL", "SETUSER", "operator", "on", ">secret", *rights)
+            dataset.ask(member, "ACL", "SETUSER", "operator", "on", ">secret", *acl_rules)
         datasets.look(dataset)
         for step in steps:
             with suppress(errors.RightMissing):

@@ -1,4 +1,4 @@
-"""The primary's role moves as planned, under clients that write: nothing that was acknowledged is lost."""
+"""Switchovers in a replication group under concurrent writers: no acknowledged write is lost."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ def test_the_role_goes_to_who_is_wished_for_and_no_acknowledged_write_is_lost(li
     with Dataset(spec_of(2), line) as dataset:
         datasets.run_fresh(dataset)
         with Writer(dataset) as writer:
-            for wished in (SECOND, THIRD, FIRST):
+            for target in (SECOND, THIRD, FIRST):
                 writer.await_more()
-                dataset.spec = spec_of(2, formed=True, primary=wished.ordinal)
-                told = Told()
-                assert datasets.primary_of(dataset, datasets.run(dataset, told=told)) == wished
-                assert sum("hand the primary's role over" in step for step in told.done) == 1
+                dataset.spec = spec_of(2, formed=True, primary=target.ordinal)
+                reports = Told()
+                assert datasets.primary_of(dataset, datasets.run(dataset, told=reports)) == target
+                assert sum("hand the primary's role over" in step for step in reports.done) == 1
             writer.await_more()
         assert not writer.lost(FIRST)
 
@@ -50,9 +50,9 @@ def test_a_handover_asked_for_twice_is_one(line: str) -> None:
         datasets.run_fresh(dataset)
         spec = spec_of(1, formed=True, primary=1)
         dataset.await_listing(FIRST, SECOND)
-        what = datasets.what_next(dataset, spec)
-        assert isinstance(what, Round)
-        (step,) = what.actions
+        next_plan = datasets.what_next(dataset, spec)
+        assert isinstance(next_plan, Round)
+        (step,) = next_plan.actions
         assert isinstance(step, Switchover)
         for _ in range(3):
             apply(step, dataset.directory(), dataset.dialer)
@@ -63,29 +63,29 @@ def test_a_replica_that_is_not_in_sync_gets_no_role(line: str) -> None:
     with Dataset(spec_of(1), line) as dataset:
         datasets.run_fresh(dataset)
         dataset.ask(SECOND, "REPLICAOF", "127.0.0.1", 1)
-        what = datasets.what_next(dataset, spec_of(1, formed=True, primary=1))
-        assert isinstance(what, Round)
-        assert not any(isinstance(step, Switchover) for step in what.actions)
+        next_plan = datasets.what_next(dataset, spec_of(1, formed=True, primary=1))
+        assert isinstance(next_plan, Round)
+        assert not any(isinstance(step, Switchover) for step in next_plan.actions)
 
 
 @pytest.mark.parametrize("by", ["us", "itself"])
 def test_a_handover_that_does_not_end_is_given_up(line: str, by: str) -> None:
-    """By hand, without a timeout, to a replica that stopped: the primary would take no writes for ever."""
+    """A manual `FAILOVER TO` a frozen replica, without a timeout, would block writes forever."""
     with Dataset(spec_of(1), line) as dataset:
         datasets.run_fresh(dataset)
         keys = dataset.write(FIRST, "a")
         dataset.servers[SECOND].freeze()
         dataset.ask(FIRST, "SET", "not sent", "1")
-        # Long enough for a look at a member that doesn't answer, which asks it twice.
+        # The timeout must outlast an observation, which tries the unresponsive member twice.
         timeout = ["TIMEOUT", 5000] if by == "itself" else []
         dataset.ask(FIRST, "FAILOVER", "TO", dataset.servers[SECOND].host, PORT, *timeout)
         view = datasets.look(dataset)
         assert view.nodes[FIRST].handover is SwitchoverState.WAITING
-        what = plan(dataset.spec, view)
-        assert isinstance(what, Round)
-        assert what.actions == (AbortSwitchover(FIRST),)
+        next_plan = plan(dataset.spec, view)
+        assert isinstance(next_plan, Round)
+        assert next_plan.actions == (AbortSwitchover(FIRST),)
         if by == "us":
-            apply(what.actions[0], dataset.directory(), dataset.dialer)
+            apply(next_plan.actions[0], dataset.directory(), dataset.dialer)
         assert dataset.ask(FIRST, "SET", "b", "1")
         dataset.servers[SECOND].thaw()
         assert datasets.primary_of(dataset, datasets.run(dataset)) == FIRST

@@ -1,6 +1,6 @@
-"""One dataset goes wrong and is put right again, on real servers: nothing that the best copy has is lost.
+"""Repair of a replication group of real servers: no data on the most current copy is lost.
 
-What the planner alone decides is tried on the newest line, what servers do on each.
+Decisions of the planner alone are tested on the newest Valkey version, and server behavior on every version.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def test_when_the_primary_is_killed_every_write_that_a_replica_acknowledged_is_k
         with Writer(dataset, wait=True) as writer:
             writer.await_more()
             dataset.kill(FIRST)
-            # Its Pod comes back without its data, and waits as a replica until it is told whom to follow.
+            # The Pod returns without data, and waits as a replica until it is assigned a primary.
             dataset.start(FIRST)
             primary = datasets.primary_of(dataset, datasets.run(dataset))
             writer.await_more()
@@ -42,7 +42,7 @@ def test_when_the_primary_is_killed_every_write_that_a_replica_acknowledged_is_k
 
 
 def test_a_primary_that_comes_back_with_its_log_is_not_ahead_of_who_followed_it_to_the_end(line: str) -> None:
-    """A log may lack what was written in the last two seconds, and a replica has acknowledged it."""
+    """An AOF may lack the last two seconds of writes, which a replica has already acknowledged."""
     with Dataset(spec_of(2), line, {"appendonly": "yes"}) as dataset:
         datasets.run_fresh(dataset)
         keys = dataset.write(FIRST, "a", 200)
@@ -64,7 +64,7 @@ def test_who_is_behind_is_not_promoted() -> None:
             client.set("b", "1")
             assert client.wait(1, 5000) >= 1
         dataset.kill(FIRST)
-        # What the primary had sent to it is still in its socket, so that it is made to drop it before it goes on.
+        # The frozen replica still has the write in its socket buffer, so replace it rather than resume it.
         dataset.kill(SECOND)
         dataset.start(SECOND)
         dataset.start(FIRST)
@@ -78,7 +78,7 @@ def test_who_is_behind_is_not_promoted() -> None:
 def test_all_come_back_from_their_disks_with_all_that_the_primary_had(
     line: str, options: dict[str, str], *, known: bool
 ) -> None:
-    """Also where the replicas' disks are older than its own, and where servers forget their places in the stream."""
+    """This holds when the replicas' RDBs are older, and with AOFs, which store no replication offset."""
     with Dataset(spec_of(2), line, options) as dataset:
         datasets.run_fresh(dataset)
         keys = dataset.write(FIRST, "a")
@@ -88,7 +88,7 @@ def test_all_come_back_from_their_disks_with_all_that_the_primary_had(
             keys |= dataset.write(FIRST, "b")
             dataset.ask(FIRST, "SAVE")
         for member in dataset.spec.members:
-            # As the agent renders them: whoever was last the primary, as far as it knows.
+            # As in the configuration that the agent renders, each server starts as a replica of the last primary.
             dataset.servers[member].options = {
                 **dataset.servers[member].options,
                 "replicaof": f"{dataset.servers[FIRST].host} {PORT}",
@@ -116,7 +116,7 @@ def test_empty_disks_of_a_dataset_that_had_keys_need_a_persons_consent() -> None
 
 
 def test_an_empty_server_that_started_as_primary_steps_back_for_who_has_the_data(line: str) -> None:
-    """Its replica was cut off when it came back, or it would have copied the emptiness at once (report F4)."""
+    """The replica is disconnected when the primary returns; otherwise it would sync the empty data."""
     with Dataset(spec_of(1), line) as dataset:
         datasets.run_fresh(dataset)
         keys = dataset.write(FIRST, "a")
@@ -136,21 +136,21 @@ def test_a_replica_promoted_by_hand_is_attached_again_and_it_is_told_what_that_d
         dataset.ask(SECOND, "REPLICAOF", "NO", "ONE")
         dataset.ask(SECOND, "SET", "stray", "1")
         keys |= dataset.write(FIRST, "b")
-        what = datasets.what_next(dataset)
-        assert isinstance(what, Round)
-        (step,) = what.actions
+        next_plan = datasets.what_next(dataset)
+        assert isinstance(next_plan, Round)
+        (step,) = next_plan.actions
         assert isinstance(step, Demote)
         assert "ARE DROPPED" in step.describe()
-        told = Told()
-        assert datasets.primary_of(dataset, datasets.run(dataset, told=told)) == FIRST
-        waiting = [line for progress in told.lines for line in progress.waiting]
+        reports = Told()
+        assert datasets.primary_of(dataset, datasets.run(dataset, told=reports)) == FIRST
+        waiting = [line for progress in reports.lines for line in progress.waiting]
         assert any(line.startswith("about to: s0-1: stop being a second primary") for line in waiting)
         assert dataset.holds(SECOND, keys)
         assert dataset.ask(SECOND, "EXISTS", "stray") == 0
 
 
 def test_of_two_primaries_with_writes_of_their_own_the_recorded_one_stays_or_a_person_decides() -> None:
-    """The former primary was frozen while its replica was promoted, and comes back with what it had told nobody."""
+    """The replica is promoted while the former primary keeps accepting writes, so their histories diverge."""
     with Dataset(spec_of(1), NEWEST) as dataset:
         datasets.run_fresh(dataset)
         dataset.write(FIRST, "a")
@@ -186,9 +186,9 @@ def test_replicas_that_follow_a_replica_nobody_or_an_address_are_pointed_to_the_
         dataset.write(FIRST, "a")
         dataset.follow(THIRD, SECOND)
         dataset.await_link(THIRD, to=SECOND)
-        told = Told()
-        assert datasets.primary_of(dataset, datasets.run(dataset, told=told)) == FIRST
-        assert told.done == ("s0-2: replicate s0-0",)
+        reports = Told()
+        assert datasets.primary_of(dataset, datasets.run(dataset, told=reports)) == FIRST
+        assert reports.done == ("s0-2: replicate s0-0",)
         dataset.ask(SECOND, "REPLICAOF", "127.0.0.1", 1)
         assert datasets.primary_of(dataset, datasets.run(dataset)) == FIRST
 
@@ -213,17 +213,17 @@ def test_a_run_that_stopped_after_any_step_of_a_failover_is_gone_on_with(line: s
 
 
 def test_nobody_is_promoted_while_others_reach_the_primary() -> None:
-    """It doesn't answer us, and serves its clients: a second primary would be our doing."""
+    """The primary is unreachable for the reconciler but still serves clients. A promotion would cause split brain."""
     with Dataset(spec_of(1), NEWEST) as dataset:
         datasets.run_fresh(dataset)
         dataset.write(FIRST, "a")
         spec = spec_of(1, formed=True, patience_s=0.0)
         endpoints = dataset.directory()
-        ours = {**endpoints, FIRST: replace(endpoints[FIRST], address=new_address())}
+        visible = {**endpoints, FIRST: replace(endpoints[FIRST], address=new_address())}
         with pytest.raises(errors.DeadlineExceeded) as raised:
             converge(
                 spec,
-                lambda: ours,
+                lambda: visible,
                 dataset.dialer,
                 deadline_s=1.0,
                 progress=Told(),
@@ -234,7 +234,7 @@ def test_nobody_is_promoted_while_others_reach_the_primary() -> None:
 
 
 def test_a_disk_of_unknown_age_is_not_promoted_while_others_may_be_newer() -> None:
-    """The replica came back with an old snapshot and has followed nobody since; the primary's Pod is still away."""
+    """The replica restarted from an old RDB and has not synced since. The primary's Pod is still missing."""
     with Dataset(spec_of(1), NEWEST, SNAPSHOTS) as dataset:
         datasets.run_fresh(dataset)
         old = dataset.write(FIRST, "old")
@@ -244,10 +244,10 @@ def test_a_disk_of_unknown_age_is_not_promoted_while_others_may_be_newer() -> No
         dataset.kill(FIRST, SECOND)
         dataset.resume(SECOND)
         away = spec_of(1, formed=True, persistent=True, patience_s=0.0)
-        what = datasets.what_next(dataset, away)
-        assert isinstance(what, Round)
-        assert not any(isinstance(step, Promote) for step in what.actions)
-        assert any("its data may be newer" in line for line in what.describe())
+        next_plan = datasets.what_next(dataset, away)
+        assert isinstance(next_plan, Round)
+        assert not any(isinstance(step, Promote) for step in next_plan.actions)
+        assert any("its data may be newer" in line for line in next_plan.describe())
         dataset.resume(FIRST)
         assert datasets.primary_of(dataset, datasets.run(dataset, away), away) == FIRST
         assert dataset.holds(SECOND, keys)

@@ -1,4 +1,4 @@
-"""Slots that don't fit into the memory of who is to have them, with real servers."""
+"""The capacity check on real servers: slot migrations that would exceed the `maxmemory` of the target."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ LIMIT = 20 << 20
 LONG_S = 120.0
 FOUR = Spec("t", 4, 0, planned_layout(4), formed=True, node_timeout_ms=NODE_TIMEOUT_MS)
 THREE = replace(FOUR, shards=3, layout=planned_layout(3, FOUR.layout), leaving=(Member(3, 0),))
-#: What 10,000 bytes take in a server.
+#: Bytes that a 10,000-byte value occupies in a server.
 TAKES = 10_240
 
 
 @contextmanager
 def filled(line: str, part: float, policy: str = "noeviction", slots: int = 4096) -> Iterator[Fleet]:
-    """Four shards, each with so much of its `maxmemory` in use, by keys of so many slots."""
+    """Run four shards, each filled to the fraction `part` of `maxmemory` with keys in `slots` slots."""
     with Fleet(FOUR, line, options={"maxmemory": str(LIMIT), "maxmemory-policy": policy}) as fleet:
         scenes.run_fresh(fleet)
         for shard in range(4):
@@ -79,7 +79,7 @@ def test_what_would_stop_writes_is_refused_before_a_slot_moves(line: str) -> Non
 
 
 def test_what_was_moved_in_part_can_go_back(line: str) -> None:
-    """As an `up` without the check left it: those who stay are full, key by key in the middle of a slot."""
+    """A scale-in without the check stops in the middle of a migration, with the remaining shards full."""
     with filled(line, 0.85, slots=16) as fleet:
         count = keys(fleet)
         with pytest.raises(errors.Blocked):
@@ -101,19 +101,19 @@ def test_a_cache_is_warned_of_and_evicts(line: str) -> None:
 
 
 def test_what_fits_into_the_declared_memory_waits_until_the_servers_have_it(line: str) -> None:
-    more = str(2 * LIMIT)
+    larger_limit = str(2 * LIMIT)
     with filled(line, 0.85) as fleet:
         count = keys(fleet)
 
         def tell() -> None:
             time.sleep(1.0)
             for shard in range(3):
-                fleet.ask(Member(shard, 0), "CONFIG", "SET", "maxmemory", more)
+                fleet.ask(Member(shard, 0), "CONFIG", "SET", "maxmemory", larger_limit)
 
         agents = threading.Thread(target=tell)
         agents.start()
         warned: list[str] = []
-        view = run(fleet, THREE, warned, maxmemory=more)
+        view = run(fleet, THREE, warned, maxmemory=larger_limit)
         agents.join()
         assert set(scenes.layout_of(view)) == {0, 1, 2}
         assert (keys(fleet), warned) == (count, [])

@@ -1,4 +1,4 @@
-"""Shards come and go, and slots move, under a client that writes: nothing that was acknowledged is lost."""
+"""Scaling and slot migration under a concurrent writer: no acknowledged write is lost."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from valkeyctl.dataplane.slots import Layout, parse_layout, planned_layout, slot
 from valkeyctl.dataplane.view import View
 
 LONG_S = 120.0
-#: Method, on a line of servers that has it.
+#: Pairs of minor version and slot migration method.
 WAYS = [("9.1", "auto"), ("9.1", "keys"), ("8.1", "auto")]
 ways = pytest.mark.parametrize(("line", "method"), WAYS, ids=["9.1 atomic", "9.1 by keys", "8.1"])
 
 
 def declared(shards: int, replicas: int = 0, layout: Layout | None = None, method: str = "auto") -> Spec:
-    """A formed instance of so many shards."""
+    """Return the spec of a formed cluster."""
     return Spec(
         "t",
         shards,
@@ -41,7 +41,7 @@ def declared(shards: int, replicas: int = 0, layout: Layout | None = None, metho
 
 
 def become(fleet: Fleet, spec: Spec) -> Spec:
-    """What Kubernetes does before Valkey is told: new Pods run, and those that aren't declared any more still do."""
+    """Start the servers of new members, as Kubernetes would. Return `spec` with surplus members marked as leaving."""
     new = [member for member in spec.members if member not in fleet.servers]
     if new:
         fleet.start(*new)
@@ -49,7 +49,7 @@ def become(fleet: Fleet, spec: Spec) -> Spec:
 
 
 def delete_the_left(fleet: Fleet, spec: Spec) -> None:
-    """What Pulumi does afterwards: the StatefulSets that aren't declared any more go."""
+    """Assert that the leaving members are empty and remove them, as Pulumi does by deleting their StatefulSets."""
     assert all(fleet.ask(member, "DBSIZE") == 0 for member in spec.leaving)
     if spec.leaving:
         fleet.stop(*spec.leaving)
@@ -59,7 +59,7 @@ def delete_the_left(fleet: Fleet, spec: Spec) -> None:
 
 
 def scale(fleet: Fleet, spec: Spec, told: scenes.Told | None = None) -> View:
-    """Another declaration, made true; checks that just the fewest slots have moved."""
+    """Scale the cluster to `spec`. Unless the layout is explicit, assert that the minimum number of slots moved."""
     before = scenes.layout_of(scenes.look(fleet))
     spec = become(fleet, spec)
     view = scenes.run(fleet, spec, told=told, deadline_s=LONG_S)
@@ -67,14 +67,14 @@ def scale(fleet: Fleet, spec: Spec, told: scenes.Told | None = None) -> View:
     delete_the_left(fleet, spec)
     after = scenes.layout_of(view)
     assert after == dict(enumerate(spec.layout))
-    had = tuple(before[shard] for shard in sorted(before))
-    fewest = slots_moved(had, planned_layout(spec.shards, had))
-    assert slots_moved(had, tuple(after[shard] for shard in sorted(after))) == fewest or spec.explicit
+    old_layout = tuple(before[shard] for shard in sorted(before))
+    fewest = slots_moved(old_layout, planned_layout(spec.shards, old_layout))
+    assert slots_moved(old_layout, tuple(after[shard] for shard in sorted(after))) == fewest or spec.explicit
     return view
 
 
 def meet_all(fleet: Fleet, spec: Spec) -> None:
-    """Let new members join, and nothing else."""
+    """Join new members to the cluster without migrating slots."""
     with contextlib.suppress(errors.Blocked):
         scenes.run(fleet, replace(spec, may_move=False))
 
@@ -88,7 +88,7 @@ def assert_kept(fleet: Fleet, written: Written, keys: dict[str, str]) -> None:
 
 
 def fill(fleet: Fleet, count: int = 60) -> dict[str, str]:
-    """Keys in every shard."""
+    """Write `count` keys to every shard, and return them."""
     keys: dict[str, str] = {}
     view = scenes.look(fleet)
     for member in scenes.primaries(view).values():
@@ -103,13 +103,13 @@ def test_scales_out_and_in_under_a_writer(line: str, method: str, more: int) -> 
     with Fleet(first, line) as fleet:
         scenes.run_fresh(fleet)
         keys = fill(fleet)
-        told = scenes.Told()
+        reports = scenes.Told()
         with writing(fleet) as written:
             many = declared(more, first.replicas, planned_layout(more, first.layout), method)
-            scale(fleet, many, told)
-            scale(fleet, declared(3, first.replicas, planned_layout(3, many.layout), method), told)
+            scale(fleet, many, reports)
+            scale(fleet, declared(3, first.replicas, planned_layout(3, many.layout), method), reports)
         assert_kept(fleet, written, keys)
-        assert any(re.match(r"(\d+) of \1 slots moved", line.text) for line in told.lines)
+        assert any(re.match(r"(\d+) of \1 slots moved", line.text) for line in reports.lines)
 
 
 @ways
@@ -128,11 +128,11 @@ def test_meets_a_declared_layout_in_which_shards_give_and_take(line: str, method
 
 
 class Killed(BaseException):
-    """The process ends here, as by SIGKILL: nothing catches it."""
+    """A simulated SIGKILL, which `except Exception` does not catch."""
 
 
 def killed_at(monkeypatch: pytest.MonkeyPatch, fleet: Fleet, spec: Spec, phase: str) -> None:
-    """Converge, and end in a phase of the first move of keys."""
+    """Run a reconcile, and kill it when the first key-by-key migration reaches `phase`."""
 
     def die(*_: object) -> None:
         raise Killed
@@ -143,7 +143,7 @@ def killed_at(monkeypatch: pytest.MonkeyPatch, fleet: Fleet, spec: Spec, phase: 
             scenes.run(fleet, spec)
 
 
-#: What a run that was killed leaves: slots open and no key sent, some keys sent, all sent.
+#: Kill points: with slots open but no key sent, and with all keys sent but ownership not yet transferred.
 PHASES = ["send", "give_over"]
 
 
@@ -173,7 +173,7 @@ def test_ends_what_was_killed_in_the_middle_of_a_slot(
 def test_while_slots_stay_one_that_was_on_its_way_to_a_newer_server_is_ended(
     monkeypatch: pytest.MonkeyPatch, phase: str
 ) -> None:
-    """What was sent can't come back to an older server: the rest follows it. What wasn't stays, with all others."""
+    """Sent keys cannot return to an older server, so their slot completes its migration. Other slots stay."""
     first = declared(3)
     with Fleet(first, "8.1") as fleet:
         scenes.run_fresh(fleet)
@@ -192,7 +192,7 @@ def test_while_slots_stay_one_that_was_on_its_way_to_a_newer_server_is_ended(
             assert '`version: "9.1"` and `shards: 3`' in str(error)
 
 
-#: With a small fourth shard: how many slots move decides how long it takes, and not what there is to interrupt.
+#: The fourth shard is small, because the slot count affects only the duration and not which steps occur.
 LAYOUTS = {
     3: planned_layout(3),
     4: parse_layout({0: "40-5460", 1: "5501-10921", 2: "10962-16383", 3: "0-39,5461-5500,10922-10961"}),
@@ -203,10 +203,10 @@ LAYOUTS = {
 @pytest.mark.parametrize("line", ["8.1", "9.1"])
 @pytest.mark.parametrize(("shards", "to"), [(3, 4), (4, 3)])
 def test_ends_what_was_interrupted_after_any_step(line: str, shards: int, to: int, revert: bool) -> None:  # noqa: FBT001
-    """After every other step of a scaling in turn another declaration: the former one, or the same again.
+    """Interrupt a scaling after every second step in turn, then reconcile to the former or the same spec.
 
-    The even steps on one line of servers and the odd ones on the other, and the other way round where it is reverted:
-    each line comes to every step, and so does each way to go on.
+    One Valkey version covers the even steps and the other the odd steps; they swap when reverting. Each version, and
+    each of resuming and reverting, therefore covers every step.
     """
     first, target = (replace(declared(number, 0, LAYOUTS[number]), explicit=True) for number in (shards, to))
     with Fleet(first, line) as fleet:
@@ -229,8 +229,8 @@ def test_ends_what_was_interrupted_after_any_step(line: str, shards: int, to: in
 
 @pytest.mark.parametrize("line", ["8.1", "9.1"])
 def test_replicas_come_and_go_though_each_step_is_interrupted(line: str) -> None:
-    """The even steps on one line of servers and the odd ones on the other."""
-    without, having = declared(3), declared(3, 1)
+    """One Valkey version covers the even steps, and the other the odd steps."""
+    without, with_replicas = declared(3), declared(3, 1)
     with Fleet(without, line) as fleet:
         scenes.run_fresh(fleet)
         keys = fill(fleet)
@@ -239,7 +239,7 @@ def test_replicas_come_and_go_though_each_step_is_interrupted(line: str) -> None
             while True:
                 steps += 2
                 taken: list[int] = []
-                for wanted in (having, without):
+                for wanted in (with_replicas, without):
                     taken.append(scenes.take_steps(fleet, steps, become(fleet, wanted)))
                     scale(fleet, wanted)
                 if max(taken) < steps:
@@ -250,23 +250,23 @@ def test_replicas_come_and_go_though_each_step_is_interrupted(line: str) -> None
 
 @pytest.mark.core
 def test_a_key_that_is_on_both_sides_keeps_the_value_of_its_owner() -> None:
-    """A send that broke off: the taker has an older copy of a key that the owner has served since."""
+    """After an aborted `MIGRATE`, the target has a stale copy of a key that the source has since updated."""
     first = declared(3)
     with Fleet(first, "8.1") as fleet:
         scenes.run_fresh(fleet)
         keys = fill(fleet)
         spec = become(fleet, declared(4, 0, planned_layout(4, first.layout)))
         meet_all(fleet, spec)
-        giver, taker = Member(0, 0), Member(3, 0)
+        source, target = Member(0, 0), Member(3, 0)
         slot = min(spec.layout[3] & first.layout[0])
         key = scenes.key_in(first.layout[0] & spec.layout[3], 0)
         ids = fleet.ids()
-        fleet.ask(giver, "SET", key, "old")
-        fleet.ask(taker, "CLUSTER", "SETSLOT", slot, "IMPORTING", ids[giver])
-        fleet.ask(giver, "CLUSTER", "SETSLOT", slot, "MIGRATING", ids[taker])
-        host = fleet.servers[taker].address
-        fleet.ask(giver, "MIGRATE", host, PORT, key, 0, 5000, "COPY")
-        fleet.ask(giver, "SET", key, "new")
+        fleet.ask(source, "SET", key, "old")
+        fleet.ask(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", ids[source])
+        fleet.ask(source, "CLUSTER", "SETSLOT", slot, "MIGRATING", ids[target])
+        host = fleet.servers[target].address
+        fleet.ask(source, "MIGRATE", host, PORT, key, 0, 5000, "COPY")
+        fleet.ask(source, "SET", key, "new")
         view = scenes.run(fleet, spec)
         scenes.assert_ready(fleet, view, spec)
         assert scenes.read(fleet, [key]) == {key: "new"}
@@ -279,16 +279,16 @@ def test_keys_of_a_slot_that_its_holder_does_not_own_are_left_to_a_person() -> N
     with Fleet(first, "8.1") as fleet:
         scenes.run_fresh(fleet)
         spec = become(fleet, declared(4, 0, planned_layout(4, first.layout)))
-        giver, taker = Member(0, 0), Member(3, 0)
+        source, target = Member(0, 0), Member(3, 0)
         slot = min(spec.layout[3] & first.layout[0])
-        # By hand: a taker that was given a key, and then told that the slot isn't coming.
+        # Leave a stray key: the target receives it while importing, and the import is then canceled.
         meet_all(fleet, spec)
         ids = fleet.ids()
-        fleet.ask(taker, "CLUSTER", "SETSLOT", slot, "IMPORTING", ids[giver])
-        with fleet.client(taker) as client:
+        fleet.ask(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", ids[source])
+        with fleet.client(target) as client:
             client.execute_command("ASKING")
             client.set(scenes.key_in(first.layout[0] & spec.layout[3], 0), "stray")
-        fleet.ask(taker, "CLUSTER", "SETSLOT", slot, "STABLE")
+        fleet.ask(target, "CLUSTER", "SETSLOT", slot, "STABLE")
         error = scenes.blocked_reason(fleet, spec)
         assert f"it holds keys of 1 slots that it doesn't own, the first of them {slot}" in str(error)
 
@@ -307,35 +307,35 @@ def test_large_keys_expiries_and_functions_come_along(line: str, method: str) ->
             client.set(large, b"x" * (64 << 20))
             client.set(brief, "soon gone", ex=1000)
             client.hset(many, mapping={str(field): "v" * 100 for field in range(20000)})
-        told = scenes.Told()
-        scale(fleet, four, told)
+        reports = scenes.Told()
+        scale(fleet, four, reports)
         with fleet.client(Member(3, 0)) as client:
             assert client.strlen(large) == 64 << 20
             assert client.hlen(many) == 20000
             assert 0 < int(str(client.ttl(brief))) <= 1000
             assert client.fcall("answer", 1, brief) == 42
-        assert "p w" not in repr(told.lines)
+        assert "p w" not in repr(reports.lines)
 
 
 @pytest.mark.parametrize(
     ("name", "short", "enough"), [("cluster-node-timeout", 1000, 5000), ("proto-max-bulk-len", 16 << 20, 64 << 20)]
 )
 def test_a_key_that_cannot_be_sent_in_time_keeps_its_slot_where_it_is(name: str, short: int, enough: int) -> None:
-    """Both servers answer nobody meanwhile: they would lose their roles, and the key with the receiver's."""
-    first, giver = declared(3), Member(0, 0)
+    """The transfer blocks both servers, so both could be failed over, and the key would be lost with the target."""
+    first, source = declared(3), Member(0, 0)
     with Fleet(first, "8.1", {"cluster-node-timeout": "5000"}) as fleet:
         scenes.run_fresh(fleet)
         four = become(fleet, replace(declared(4, 0, planned_layout(4, first.layout)), node_timeout_ms=None))
         slot = min(four.layout[3] & first.layout[0])
         large = scenes.key_in(scenes.SlotSet.span(slot, slot), 0)
-        with fleet.client(giver) as client:
+        with fleet.client(source) as client:
             client.set(large, b"x" * (32 << 20))
         for member in four.members:
             fleet.ask(member, "CONFIG", "SET", name, short)
         error = str(scenes.blocked_reason(fleet, four))
         assert f"slot {slot} has a key of about 33 MB" in error
         assert f"or declare `{name}: " in error
-        assert f"[{slot}->-" not in str(fleet.ask(giver, "CLUSTER", "NODES"))
+        assert f"[{slot}->-" not in str(fleet.ask(source, "CLUSTER", "NODES"))
         for member in four.members:
             fleet.ask(member, "CONFIG", "SET", name, enough)
         scale(fleet, four)
@@ -344,14 +344,14 @@ def test_a_key_that_cannot_be_sent_in_time_keeps_its_slot_where_it_is(name: str,
 
 
 def test_no_more_keys_go_in_a_batch_than_declared() -> None:
-    first, giver = declared(3), Member(0, 0)
+    first, source = declared(3), Member(0, 0)
     with Fleet(first, "8.1") as fleet:
         scenes.run_fresh(fleet)
         four = replace(declared(4, 0, planned_layout(4, first.layout)), migration=Migration(pipeline=5))
         slot = min(four.layout[3] & first.layout[0])
-        keys = scenes.write(fleet, giver, scenes.SlotSet.span(slot, slot), 60)
+        keys = scenes.write(fleet, source, scenes.SlotSet.span(slot, slot), 60)
         scale(fleet, four)
-        assert scenes.commands_counted(fleet, [giver])[giver]["migrate"] >= 12
+        assert scenes.commands_counted(fleet, [source])[source]["migrate"] >= 12
         assert scenes.read(fleet, list(keys)) == keys
 
 
@@ -362,12 +362,12 @@ OLD_LIBRARY = LIBRARY.replace("42", "41")
 @ways
 @pytest.mark.parametrize("loaded", [LIBRARY, ""], ids=["replaced", "deleted"])
 def test_a_shard_that_comes_back_gives_up_the_functions_on_its_disk(line: str, method: str, loaded: str) -> None:
-    """Neither FLUSHALL nor CLUSTER RESET takes them from a member that leaves."""
+    """Neither `FLUSHALL` nor `CLUSTER RESET` removes the functions of a leaving member."""
     first = declared(3)
     with Fleet(first, line) as fleet:
         scenes.run_fresh(fleet)
         spec = become(fleet, declared(4, 0, planned_layout(4, first.layout), method))
-        # As it has it from its disk.
+        # Simulate a library loaded from its retained volume.
         fleet.ask(Member(3, 0), "FUNCTION", "LOAD", OLD_LIBRARY)
         for member in first.members if loaded else ():
             fleet.ask(member, "FUNCTION", "LOAD", loaded)
@@ -380,16 +380,16 @@ def test_a_shard_that_comes_back_gives_up_the_functions_on_its_disk(line: str, m
 
 
 def test_a_move_that_servers_fail_is_told_in_their_words_and_tried_again() -> None:
-    """Report C3: the server says yes, and fails later. Here it can't sign in at the other end."""
+    """The server accepts the migration and fails later, here because AUTH at the target fails."""
     first = declared(3)
     with Fleet(first, "9.1", password="right") as fleet:  # noqa: S106
         scenes.run_fresh(fleet)
         keys = fill(fleet)
         spec = become(fleet, declared(4, 0, planned_layout(4, first.layout)))
         fleet.ask(Member(0, 0), "CONFIG", "SET", "primaryauth", "wrong")
-        told = scenes.Told()
+        reports = scenes.Told()
         with pytest.raises(errors.Blocked) as caught:
-            scenes.run(fleet, spec, told=told)
+            scenes.run(fleet, spec, told=reports)
         assert "s0-0: move slots 4096-5460 to s3-0 failed 5 times" in str(caught.value)
         assert "WRONGPASS" in str(caught.value)
         assert "right" not in str(caught.value)
@@ -413,25 +413,25 @@ def test_needs_no_other_rights_than_those_listed(line: str, method: str) -> None
         for member in spec.members:
             fleet.ask(member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "-@all", *(f"+{n}" for n in names))
         fleet.login = Credentials("op", "secret")
-        told = scenes.Told()
-        scale(fleet, four, told)
-        scale(fleet, first, told)
+        reports = scenes.Told()
+        scale(fleet, four, reports)
+        scale(fleet, first, reports)
         assert [fleet.ask(member, "ACL", "LOG") for member in fleet.spec.members] == [[]] * 3
-        assert "secret" not in repr(told.lines)
+        assert "secret" not in repr(reports.lines)
         assert scenes.read(fleet, list(keys)) == keys
 
 
 @ways
 def test_nobody_gives_slots_to_who_cant_be_given_functions(line: str, method: str) -> None:
-    """Once it owns some, nobody would look for them again, and clients would call what isn't there."""
+    """Functions are not checked again once a node owns slots, so clients would call missing functions."""
     first = declared(3)
     with Fleet(first, line) as fleet:
         scenes.run_fresh(fleet)
         fleet.ask(Member(0, 0), "FUNCTION", "LOAD", LIBRARY)
         spec = become(fleet, declared(4, 0, planned_layout(4, first.layout), method))
         for member in spec.members:
-            rights = ["-function|restore"] if member == Member(3, 0) else []
-            fleet.ask(member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "+@all", *rights)
+            acl_rules = ["-function|restore"] if member == Member(3, 0) else []
+            fleet.ask(member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "+@all", *acl_rules)
         fleet.login = Credentials("op", "secret")
         error = scenes.blocked_reason(fleet, spec)
         assert "function|restore" in str(error)
@@ -455,7 +455,7 @@ def test_members_that_leave_are_forgotten_with_their_replicas_and_replicate_nobo
             assert view.nodes[member].node_id != ids[member]
             assert view.nodes[member].peers == {}
             assert view.nodes[member].primary_id == ""
-        # Back at once, before the minute is over in which forgotten ids are banned.
+        # Scale out again at once, before the 60 s ban on the forgotten node IDs expires.
         scenes.assert_ready(fleet, scenes.run(fleet, first, deadline_s=LONG_S), first)
         assert scenes.read(fleet, list(keys)) == keys
 

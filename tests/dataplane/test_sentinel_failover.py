@@ -1,4 +1,4 @@
-"""Failovers are left to the Sentinels, and planned handovers lose nothing that was acknowledged."""
+"""Sentinel failover and switchover: failovers are left to the Sentinels, and switchovers lose no acknowledged write."""
 
 from __future__ import annotations
 
@@ -25,24 +25,24 @@ FIRST, SECOND, THIRD = Member(0, 0), Member(0, 1), Member(0, 2)
 
 
 class StubbornWriter(Background):
-    """Writes to whichever server takes writes, and stays with it for as long as it does: whatever Sentinels say."""
+    """A writer that ignores the Sentinels and stays on one server for as long as it accepts writes."""
 
     def __init__(self, dataset: Dataset) -> None:
         super().__init__()
         self._dataset = dataset
-        self._begun = threading.Event()
+        self._first_write = threading.Event()
         self.acknowledged: dict[str, str] = {}
         self.longest_gap_s = 0.0
 
     def lost(self, primary: Member) -> list[str]:
-        """The acknowledged writes that the primary doesn't have."""
+        """Return the acknowledged keys whose value is missing or different on `primary`."""
         with self._dataset.servers[primary].client() as client:
-            found = client.mget(list(self.acknowledged))
-        return [key for (key, value), seen in zip(self.acknowledged.items(), found, strict=True) if seen != value]
+            values = client.mget(list(self.acknowledged))
+        return [key for (key, value), actual in zip(self.acknowledged.items(), values, strict=True) if actual != value]
 
     def __enter__(self) -> Self:
         super().__enter__()
-        assert self._begun.wait(20), "the first write was never acknowledged"
+        assert self._first_write.wait(20), "the first write was never acknowledged"
         return self
 
     def _run(self) -> None:
@@ -55,7 +55,7 @@ class StubbornWriter(Background):
                         number += 1
                         client.set(f"written:{number}", str(number))
                         self.acknowledged[f"written:{number}"] = str(number)
-                        self._begun.set()
+                        self._first_write.set()
                         now = time.monotonic()
                         self.longest_gap_s, last = max(self.longest_gap_s, now - last), now
                         time.sleep(0.002)
@@ -77,42 +77,40 @@ def test_a_failover_is_left_to_the_sentinels(dataset: Dataset) -> None:
         spec = dataset.spec
         dataset.run(spec)
         dataset.servers[FIRST].kill()
-        told = Told()
-        view = dataset.run(spec, told=told)
-        assert told.done == (), "nobody was told anything"
-        assert any("may be the primary" in wait for line in told.lines for wait in line.waiting)
+        reports = Told()
+        view = dataset.run(spec, told=reports)
+        assert reports.done == (), "nobody was told anything"
+        assert any("may be the primary" in wait for line in reports.lines for wait in line.waiting)
         primary = next(member for member in (SECOND, THIRD) if dataset.role(member) == "master")
         assert all(dataset.named_primary(ordinal) == dataset.address(primary) for ordinal in range(3))
         assert {s.monitored.config_epoch for s in view.sentinels.values() if s.monitored} != {0}
 
-        # The former primary comes back under its old name, as a replica.
+        # The former primary returns at its old address, as a replica.
         server = dataset.servers[FIRST]
-        at = dataset.address(primary)
-        server.options = {**server.options, "replicaof": f"{at.host} {at.port}"}
+        address = dataset.address(primary)
+        server.options = {**server.options, "replicaof": f"{address.host} {address.port}"}
         server.start()
         server.await_answer()
-        told = Told()
-        dataset.run(spec, told=told)
+        reports = Told()
+        dataset.run(spec, told=reports)
         dataset.assert_as_declared(spec, primary)
-        assert told.done == ()
+        assert reports.done == ()
 
 
 def test_in_a_failover_their_word_is_for_whom_they_have_promoted(dataset: Dataset) -> None:
-    """`up` went by the former primary, which the leading Sentinel still lists: it would have made the new one step
-    back.
-    """
+    """The leading Sentinel still lists the former primary. Trusting that would demote the promoted replica."""
     with dataset:
         dataset.start()
         spec = dataset.spec
         dataset.run(spec)
         dataset.servers[FIRST].kill()
-        word, promoting = ReportedPrimary(decides=True, primary=FIRST), True
-        while promoting and word.primary == FIRST:
-            told = dataset.look(spec).sentinels
-            word = word_of(spec, told)
-            promoting = not any(o.monitored and o.monitored.failover_state == "reconf_slaves" for o in told.values())
+        reported, promoting = ReportedPrimary(decides=True, primary=FIRST), True
+        while promoting and reported.primary == FIRST:
+            views = dataset.look(spec).sentinels
+            reported = word_of(spec, views)
+            promoting = not any(o.monitored and o.monitored.failover_state == "reconf_slaves" for o in views.values())
         promoted = next(member for member in (SECOND, THIRD) if dataset.role(member) == "master")
-        assert word == ReportedPrimary(decides=True, primary=promoted)
+        assert reported == ReportedPrimary(decides=True, primary=promoted)
 
 
 @core_on("8.1")
@@ -123,29 +121,29 @@ def test_the_role_is_handed_over_under_a_writer(dataset: Dataset) -> None:
         dataset.run(spec)
         for wanted in (THIRD, FIRST):
             with StubbornWriter(dataset) as writer:
-                told = Told()
-                dataset.run(replace(spec, wanted=wanted), told=told)
+                reports = Told()
+                dataset.run(replace(spec, wanted=wanted), told=reports)
                 time.sleep(0.2)
             dataset.assert_as_declared(spec, wanted)
-            assert len([line for line in told.done if "hand orders over" in line]) == 1, told.done
+            assert len([line for line in reports.done if "hand orders over" in line]) == 1, reports.done
             assert writer.lost(wanted) == []
-            # What was set for the moment is set back.
+            # The temporary priorities are restored.
             for member in spec.servers:
                 assert dataset.ask(member, "CONFIG", "GET", "replica-priority") == ["replica-priority", "100"]
-        again = Told()
-        dataset.run(replace(spec, wanted=FIRST), told=again)
-        assert again.done == ()
+        rerun_reports = Told()
+        dataset.run(replace(spec, wanted=FIRST), told=rerun_reports)
+        assert rerun_reports.done == ()
 
 
 def test_newer_sentinels_hand_over_between_older_servers() -> None:
     with Dataset("8.1", members=2, newer=True) as dataset:
         dataset.start()
         spec = replace(dataset.spec, wanted=SECOND)
-        told = Told()
+        reports = Told()
         with StubbornWriter(dataset) as writer:
-            dataset.run(spec, told=told)
+            dataset.run(spec, told=reports)
         dataset.assert_as_declared(spec, SECOND)
-        assert any("coordinated" in line for line in told.done)
+        assert any("coordinated" in line for line in reports.done)
         assert writer.lost(SECOND) == []
 
 
@@ -165,7 +163,7 @@ def test_a_handover_stopped_after_each_step_is_finished_by_the_next_run(dataset:
 
 @pytest.mark.parametrize("prepared", [True, False], ids=["priorities set", "by hand"])
 def test_sentinels_follow_a_role_that_moved_without_them(dataset: Dataset, *, prepared: bool) -> None:
-    """What a run leaves that was killed between the servers' half of a handover and the Sentinel's."""
+    """This is the state after a run is killed between `FAILOVER TO` and the update of the Sentinels."""
     with dataset:
         dataset.start()
         spec = dataset.spec
@@ -179,8 +177,8 @@ def test_sentinels_follow_a_role_that_moved_without_them(dataset: Dataset, *, pr
         with StubbornWriter(dataset) as writer:
             endpoint = dataset.server_directory()[FIRST]
             session = Session(endpoint, DirectDialer(APPLICATION), 5.0)
-            at = dataset.address(THIRD)
-            move(session, 5.0, ("FAILOVER", "TO", at.host, at.port, "TIMEOUT", 2000))
+            address = dataset.address(THIRD)
+            move(session, 5.0, ("FAILOVER", "TO", address.host, address.port, "TIMEOUT", 2000))
             session.close()
             assert dataset.role(THIRD) == "master"
             dataset.run(spec)
@@ -200,11 +198,11 @@ def test_a_replica_that_cannot_catch_up_takes_nothing_over_and_writes_go_on(data
         try:
             session = Session(dataset.server_directory()[FIRST], DirectDialer(APPLICATION), 5.0)
             with StubbornWriter(dataset) as writer:
-                at = dataset.address(SECOND)
+                address = dataset.address(SECOND)
                 with pytest.raises(errors.ErrorReply, match="stays the primary"):
-                    move(session, 5.0, ("FAILOVER", "TO", at.host, at.port, "TIMEOUT", 300))
-                seen, deadline = len(writer.acknowledged), time.monotonic() + TIMEOUT_S
-                while len(writer.acknowledged) < seen + 10:
+                    move(session, 5.0, ("FAILOVER", "TO", address.host, address.port, "TIMEOUT", 300))
+                count, deadline = len(writer.acknowledged), time.monotonic() + TIMEOUT_S
+                while len(writer.acknowledged) < count + 10:
                     assert time.monotonic() < deadline, "nothing is written any more"
                     time.sleep(0.01)
             session.close()

@@ -1,4 +1,4 @@
-"""Sentinels forget who is gone, one Sentinel at a time, and are made more and fewer."""
+"""Scaling the Sentinels, and removing stale entries by resetting one Sentinel at a time."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ def test_a_stale_replica_and_a_replaced_sentinel_are_forgotten(dataset: Dataset)
         dataset.servers[EXTRA].kill()
         dataset.sentinels[sentinel(2)].kill()
         dataset.add_sentinel(2)
-        told = Told()
-        dataset.run(spec, told=told)
+        reports = Told()
+        dataset.run(spec, told=reports)
         dataset.assert_as_declared(spec, FIRST)
-        resets = [line for line in told.done if ": reset" in line]
+        resets = [line for line in reports.done if ": reset" in line]
         assert {line.partition(":")[0] for line in resets} >= {"sentinel-0", "sentinel-1"}
-        again = Told()
-        dataset.run(spec, told=again)
-        assert again.done == ()
+        rerun_reports = Told()
+        dataset.run(spec, told=rerun_reports)
+        assert rerun_reports.done == ()
 
 
 def test_from_three_to_five_and_back(dataset: Dataset) -> None:
@@ -53,15 +53,15 @@ def test_from_three_to_five_and_back(dataset: Dataset) -> None:
         for ordinal in (3, 4):
             dataset.add_sentinel(ordinal)
         five = resized(three, 5, 3)
-        told = Told()
-        dataset.run(five, told=told)
+        reports = Told()
+        dataset.run(five, told=reports)
         dataset.assert_as_declared(five, FIRST)
-        assert not any("reset" in line for line in told.done)
+        assert not any("reset" in line for line in reports.done)
 
         fewer = resized(three, 3, 2, leaving=2)
         dataset.take_steps(fewer, 3)
-        told = Told()
-        dataset.run(fewer, told=told)
+        reports = Told()
+        dataset.run(fewer, told=reports)
         for ordinal in (3, 4):
             dataset.sentinels[sentinel(ordinal)].kill()
         dataset.run(three)

@@ -1,4 +1,4 @@
-"""Sentinels come to monitor the one primary as declared, from nothing and after whatever was done by hand."""
+"""Reconciling the monitoring configuration of Sentinels, from scratch and after manual changes."""
 
 from __future__ import annotations
 
@@ -26,17 +26,17 @@ def test_form_from_nothing_then_change_nothing_then_what_is_declared(line: str, 
     with Dataset(line, names=names) as dataset:
         dataset.start()
         spec = dataset.spec
-        found = report(spec, dataset.look(spec))
-        assert [c.reason for c in found.conditions] == ["AllAnswer", "NotMonitoring", "NotMonitoring"]
-        told = Told()
-        view = dataset.run(spec, told=told)
+        status = report(spec, dataset.look(spec))
+        assert [c.reason for c in status.conditions] == ["AllAnswer", "NotMonitoring", "NotMonitoring"]
+        reports = Told()
+        view = dataset.run(spec, told=reports)
         dataset.assert_as_declared(spec, FIRST)
         assert all(condition.status.value == "True" for condition in report(spec, view).conditions)
-        assert len(told.done) == 3
-        assert WATCHER.password not in repr(told.lines)
-        again = Told()
-        dataset.run(spec, told=again)
-        assert again.done == ()
+        assert len(reports.done) == 3
+        assert WATCHER.password not in repr(reports.lines)
+        rerun_reports = Told()
+        dataset.run(spec, told=rerun_reports)
+        assert rerun_reports.done == ()
         changed = replace(spec, parameters=replace(PARAMETERS, down_after_ms=3500), quorum=3)
         dataset.run(changed)
         dataset.assert_as_declared(changed, FIRST)
@@ -52,29 +52,29 @@ def test_what_was_done_by_hand_is_put_right(dataset: Dataset) -> None:
         dataset.tell(1, "SENTINEL", "REMOVE", NAME)
         dataset.tell(2, "SENTINEL", "SET", NAME, "down-after-milliseconds", 77_000, "parallel-syncs", 7, "quorum", 3)
         dataset.tell(0, "SENTINEL", "MONITOR", "another", dataset.address(FIRST).host, dataset.address(FIRST).port, 1)
-        told = Told()
-        dataset.run(spec, told=told)
+        reports = Told()
+        dataset.run(spec, told=reports)
         dataset.assert_as_declared(spec, FIRST)
-        assert len(told.done) == 3, told.done
+        assert len(reports.done) == 3, reports.done
         masters = dataset.tell(0, "SENTINEL", "MASTERS")
         assert isinstance(masters, list)
         assert len(masters) == 2, "another's name is left alone"
         dataset.tell(0, "SENTINEL", "REMOVE", "another")
 
-        # One is sent to a replica, which a Sentinel alone never notices to be the wrong server.
+        # Point one Sentinel at a replica. It never corrects that by itself.
         dataset.tell(0, "SENTINEL", "REMOVE", NAME)
-        elsewhere = dataset.address(SECOND)
-        dataset.tell(0, "SENTINEL", "MONITOR", NAME, elsewhere.host, elsewhere.port, 2)
-        told = Told()
-        dataset.run(spec, told=told)
+        replica_address = dataset.address(SECOND)
+        dataset.tell(0, "SENTINEL", "MONITOR", NAME, replica_address.host, replica_address.port, 2)
+        reports = Told()
+        dataset.run(spec, told=reports)
         dataset.assert_as_declared(spec, FIRST)
-        assert [line for line in told.done if "anew" in line] == [
+        assert [line for line in reports.done if "anew" in line] == [
             f"sentinel-0: monitor {NAME} anew, at {dataset.address(FIRST)}"
         ]
 
 
 def test_all_monitor_a_server_that_is_gone_for_good() -> None:
-    """A start from files that name servers which no longer exist: nobody to fail over to, so they are told anew."""
+    """The Sentinels monitor a server that no longer exists and know no replica, so they must be reconfigured."""
     with Dataset("9.1", members=2) as dataset:
         dataset.start()
         spec = dataset.spec
@@ -90,18 +90,19 @@ def test_one_that_was_told_a_wrong_password_is_told_the_right_one(dataset: Datas
         spec = dataset.spec
         dataset.run(spec)
 
-        # One was told the wrong password by hand, and is locked out.
+        # Lock one Sentinel out with a wrong password.
         dataset.tell(1, "SENTINEL", "SET", NAME, "auth-pass", "wrong")
         dataset.await_(lambda: "s_down" in dataset.monitored(1)["flags"])
-        told = Told()
-        dataset.run(spec, told=told)
+        reports = Told()
+        dataset.run(spec, told=reports)
         dataset.assert_as_declared(spec, FIRST)
-        assert told.done == ("sentinel-1: set with what it signs in to the servers as watcher",)
+        assert reports.done == ("sentinel-1: set with what it signs in to the servers as watcher",)
 
 
 def test_one_that_a_replica_let_in_too_late_signs_in_again(dataset: Dataset) -> None:
-    """It goes on asking over the connection on which it was refused, for ever. So it does where a server of somebody
-    else had the replica's address for a moment.
+    """A Sentinel never repeats AUTH on a connection where it failed.
+
+    The same happens when a foreign server briefly has the replica's address.
     """
     with dataset:
         dataset.start()
@@ -112,15 +113,15 @@ def test_one_that_a_replica_let_in_too_late_signs_in_again(dataset: Dataset) -> 
         dataset.ask(SECOND, "CLIENT", "KILL", "USER", str(WATCHER.user))
         dataset.await_(lambda: all("s_down" in _replica(dataset, o)["flags"] for o in range(3)))
         dataset.ask(SECOND, "ACL", "SETUSER", str(WATCHER.user), f">{WATCHER.password}")
-        told = Told()
-        dataset.run(spec, told=told)
+        reports = Told()
+        dataset.run(spec, told=reports)
         assert all(_replica(dataset, ordinal)["flags"] == "slave" for ordinal in range(3))
         dataset.assert_as_declared(spec, FIRST)
-        assert all(line.endswith(": set with what it signs in to the servers as watcher") for line in told.done)
+        assert all(line.endswith(": set with what it signs in to the servers as watcher") for line in reports.done)
 
 
 def test_one_that_another_sentinel_let_in_too_late_finds_it_again() -> None:
-    """Without it a vote is missing, also when both hear each other through the servers."""
+    """Without a reset, the peer's vote is missing, although both still exchange hello messages via the servers."""
     with Dataset("9.1") as dataset:
         dataset.start()
         spec = replace(dataset.spec, parameters=replace(PARAMETERS, down_after_ms=5000))
@@ -128,15 +129,15 @@ def test_one_that_another_sentinel_let_in_too_late_finds_it_again() -> None:
 
         dataset.tell(1, "ACL", "SETUSER", "default", "-ping")
         dataset.tell(0, "SENTINEL", "CONFIG", "SET", "sentinel-user", "peer", "sentinel-pass", "secret")
-        dataset.await_(lambda: any("s_down" in one["flags"] for one in dataset.entries(0, "SENTINELS")))
+        dataset.await_(lambda: any("s_down" in entry["flags"] for entry in dataset.entries(0, "SENTINELS")))
         dataset.tell(1, "ACL", "SETUSER", "peer", "on", ">secret", "allchannels", "+@all")
-        told = Told()
-        dataset.run(spec, told=told)
-        assert any("sentinel-0: reset" in line for line in told.done), told.done
-        assert all(one["flags"] == "sentinel" for one in dataset.entries(0, "SENTINELS"))
+        reports = Told()
+        dataset.run(spec, told=reports)
+        assert any("sentinel-0: reset" in line for line in reports.done), reports.done
+        assert all(entry["flags"] == "sentinel" for entry in dataset.entries(0, "SENTINELS"))
         dataset.assert_as_declared(spec, FIRST)
 
 
 def _replica(dataset: Dataset, ordinal: int) -> dict[str, str]:
-    """The second server as a Sentinel knows it."""
-    return next(one for one in dataset.entries(ordinal, "REPLICAS") if one["ip"] == dataset.address(SECOND).host)
+    """Return the entry of the second server in a Sentinel's `SENTINEL REPLICAS`."""
+    return next(entry for entry in dataset.entries(ordinal, "REPLICAS") if entry["ip"] == dataset.address(SECOND).host)

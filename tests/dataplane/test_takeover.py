@@ -1,4 +1,4 @@
-"""Most primaries are gone at once: nobody elects, and the best copies take over only where a person declared that."""
+"""Loss of most primaries at once: no election is possible, and replicas take over only if the spec allows it."""
 
 from __future__ import annotations
 
@@ -28,42 +28,42 @@ def test_copies_take_over_when_declared_and_the_lost_come_back_as_replicas(line:
         for member in scenes.primaries(view).values():
             keys |= scenes.write(fleet, member, view.nodes[member].slots)
         lost = [scenes.primaries(view)[shard] for shard in (0, 1)]
-        heirs = [Member(member.shard, 1 - member.ordinal) for member in lost]
+        replicas = [Member(member.shard, 1 - member.ordinal) for member in lost]
         fleet.stop(*lost)
         with pytest.raises(errors.DeadlineExceeded, match="a majority of the primaries comes back and elects"):
             scenes.run(fleet, deadline_s=3 * NODE_TIMEOUT_MS / 1000 + 2)
-        assert not any(scenes.look(fleet).nodes[heir].slots for heir in heirs), "nobody declared it"
+        assert not any(scenes.look(fleet).nodes[replica].slots for replica in replicas), "nobody declared it"
 
-        told = scenes.Told()
-        declared = replace(SPEC, takeover_after_s=1.0)
+        reports = scenes.Told()
+        with_takeover = replace(SPEC, takeover_after_s=1.0)
         with pytest.raises(errors.DeadlineExceeded, match="running Pod"):
-            scenes.run(fleet, declared, told=told, deadline_s=15)
-        assert any("TAKE OVER WITHOUT AN ELECTION" in step for step in told.done)
-        for heir, gone in zip(heirs, lost, strict=True):
-            fleet.await_state_ok(heir)
-            assert scenes.look(fleet).nodes[heir].slots == view.nodes[gone].slots
+            scenes.run(fleet, with_takeover, told=reports, deadline_s=15)
+        assert any("TAKE OVER WITHOUT AN ELECTION" in step for step in reports.done)
+        for replica, gone in zip(replicas, lost, strict=True):
+            fleet.await_state_ok(replica)
+            assert scenes.look(fleet).nodes[replica].slots == view.nodes[gone].slots
 
         fleet.resume(*lost)
         after = scenes.run(fleet)
         assert report(SPEC, after).phase is Phase.READY
-        assert scenes.primaries(after)[0] == heirs[0]
+        assert scenes.primaries(after)[0] == replicas[0]
         assert scenes.read(fleet, list(keys)) == keys
 
 
 @pytest.mark.parametrize("line", LINES)
 def test_a_takeover_that_was_stopped_between_two_shards_is_finished_by_the_next_run(line: str) -> None:
-    """With the first copy there is a majority again, which elects the other."""
-    declared, told = replace(SPEC, takeover_after_s=1.0), scenes.Told()
+    """The first takeover restores a majority, which then elects the other replica."""
+    with_takeover, reports = replace(SPEC, takeover_after_s=1.0), scenes.Told()
 
     def one_at_a_time(spec: Spec, view: View) -> Plan:
-        what = plan(spec, view)
-        if not isinstance(what, Steps):
-            return what
-        others = [step for step in what.steps if isinstance(step, TakeOver)][1:]
-        return replace(what, steps=tuple(step for step in what.steps if step not in others))
+        next_plan = plan(spec, view)
+        if not isinstance(next_plan, Steps):
+            return next_plan
+        others = [step for step in next_plan.steps if isinstance(step, TakeOver)][1:]
+        return replace(next_plan, steps=tuple(step for step in next_plan.steps if step not in others))
 
     def may_go_on() -> None:
-        if any("TAKE OVER" in step for step in told.done):
+        if any("TAKE OVER" in step for step in reports.done):
             raise errors.Interrupted("the parent process is gone")
 
     with Fleet(SPEC, line) as fleet:
@@ -75,18 +75,18 @@ def test_a_takeover_that_was_stopped_between_two_shards_is_finished_by_the_next_
         fleet.stop(*lost)
         with pytest.raises(errors.Interrupted):
             converge(
-                declared,
+                with_takeover,
                 fleet.directory,
                 fleet.dialer,
                 deadline_s=scenes.DEADLINE_S,
-                progress=told,
+                progress=reports,
                 may_go_on=may_go_on,
                 decide=one_at_a_time,
             )
-        # Their Pods come back without what they had.
+        # The Pods return without their data.
         fleet.start(*lost)
-        after = scenes.run(fleet, declared)
-        scenes.assert_ready(fleet, after, declared)
+        after = scenes.run(fleet, with_takeover)
+        scenes.assert_ready(fleet, after, with_takeover)
         assert scenes.primaries(after) == {0: Member(0, 1), 1: Member(1, 1), 2: Member(2, 0)}
         assert scenes.read(fleet, list(keys)) == keys
 
@@ -98,7 +98,7 @@ def test_disks_that_are_all_empty_are_formed_anew_with_consent_only(line: str) -
         fleet.start()
         with pytest.raises(errors.Blocked, match="every disk came back empty"):
             scenes.run(fleet)
-        # Meanwhile they have met: their epochs say nothing of what they held.
+        # The nodes have met by now, but their epochs are no evidence that they held data.
         with pytest.raises(errors.Blocked, match="every disk came back empty"):
             scenes.run(fleet)
         view = scenes.run(fleet, replace(persistent, accept_data_loss=True))

@@ -1,4 +1,4 @@
-"""TLS is verified against the Pod's name, whatever address the stream goes to."""
+"""TLS verification against the Pod's DNS name, regardless of the address that is dialed."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ NAME = "t-s0-0.t-headless.test.svc"
 
 @contextmanager
 def listening(context: ssl.SSLContext) -> Iterator[Endpoint]:
-    """Something that speaks TLS and answers each command with +OK."""
+    """Run a TLS listener that replies `+OK` to every command."""
     address = new_address()
     with socket.create_server((address, PORT)) as listener:
 
@@ -81,8 +81,8 @@ def test_refuses_a_certificate_that_nobody_vouches_for(tmp_path: Path) -> None:
 
 
 def test_neither_password_nor_key_is_ever_shown(tmp_path: Path) -> None:
-    known = dialer(Authority(tmp_path)).credentials
-    assert known.certificates is not None
-    for text in (repr(known), repr(known.certificates)):
+    credentials = dialer(Authority(tmp_path)).credentials
+    assert credentials.certificates is not None
+    for text in (repr(credentials), repr(credentials.certificates)):
         assert "secret" not in text
         assert "PRIVATE" not in text

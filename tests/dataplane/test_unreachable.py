@@ -1,4 +1,4 @@
-"""Members that answer late, never, with an error, or with nonsense: each is told apart, and none is read as absent."""
+"""Classification of members that reply late, never, with an error or with garbage. None counts as absent."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ PORT = 7479
 
 @contextmanager
 def something_that_answers(answer: Callable[[socket.socket], None]) -> Iterator[Endpoint]:
-    """A listener that isn't a server; `answer` gets each connection."""
+    """Run a TCP listener that passes each connection to `answer`."""
     address = new_address()
     with socket.create_server((address, PORT)) as listener:
 
@@ -54,7 +54,7 @@ def something_that_answers(answer: Callable[[socket.socket], None]) -> Iterator[
 
 
 def always(reply: bytes) -> Callable[[socket.socket], None]:
-    """Answer each command of a request with these bytes."""
+    """Return a handler that sends `reply` for each command in a request."""
 
     def answer(connection: socket.socket) -> None:
         while request := connection.recv(65536):
@@ -68,7 +68,7 @@ def hangs_up(connection: socket.socket) -> None:
 
 
 def drips(connection: socket.socket) -> None:
-    """Never silent for long, and never done."""
+    """Send one byte every 0.1 s, so that reads never time out but the reply never completes."""
     while True:
         connection.sendall(b"$")
         time.sleep(0.1)
@@ -158,14 +158,14 @@ def test_a_member_that_is_busy_for_a_moment_is_asked_once_more() -> None:
         scenes.run(fleet)
         server = fleet.servers[Member(0, 0)]
         server.freeze()
-        # After the first question, which ends after 2 s, and long before the end of the second one.
+        # Thaw after the first attempt times out at 2 s, and well before the second one does.
         threading.Timer(2.4, server.thaw).start()
         view = observe(ONE, fleet.directory(), fleet.dialer, timeout_s=2.0)
         assert list(view.nodes) == [Member(0, 0)]
 
 
 def test_a_member_that_could_not_be_reached_for_a_moment_is_tried_once_more() -> None:
-    """On a busy machine a tunnel through the API server may open too late; the state then told of a lost member."""
+    """On a loaded machine, a port-forward may open too late. That must not be reported as a lost member."""
 
     class Late(DirectDialer):
         def dial(self, endpoint: Endpoint, timeout_s: float) -> valkey.Valkey:
@@ -197,7 +197,7 @@ def test_a_frozen_replica_is_awaited_and_nothing_is_written_meanwhile(line: str)
 
 
 def test_a_frozen_primary_is_taken_over_from_and_taken_back(line: str) -> None:
-    """The server fails over by itself; the former primary thaws with its old claim and is made a replica."""
+    """Valkey fails over by itself. The former primary resumes with its stale claim and becomes a replica."""
     with Fleet(SPEC, line) as fleet:
         fleet.start()
         scenes.run(fleet)
@@ -227,7 +227,7 @@ def test_a_wrong_password_needs_a_person(line: str) -> None:
 
 
 def test_a_loading_member_is_live_and_awaited(line: str) -> None:
-    """A server that reads its dataset tells who it is; it is neither absent nor empty (report B1)."""
+    """A server that is loading its dataset reports its node ID, and counts as neither absent nor empty."""
     with Fleet(
         ONE, line, {"save": "3600 1", "key-load-delay": "5000", "loading-process-events-interval-bytes": "1024"}
     ) as fleet:
@@ -248,7 +248,7 @@ def test_a_loading_member_is_live_and_awaited(line: str) -> None:
 
 
 def await_port(fleet: Fleet) -> Outcome:
-    """What is seen of a server that has just been started, once anybody listens there."""
+    """Return the first observation of a newly started server that gets a response."""
     deadline = time.monotonic() + 10
     silent = {Why.NOT_LISTENING, Why.CONNECT_FAILED, Why.NO_ANSWER}
     while True:

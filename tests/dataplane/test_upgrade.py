@@ -1,4 +1,4 @@
-"""From Valkey 8.1 to 9.1 under a writer, by an `up` that is killed after each of its steps."""
+"""An upgrade from Valkey 8.1 to 9.1 under a writer, with `pulumi up` killed after each step."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SHARDS, MOST_KILLS = 3, 100
 
 
 def may_be_taken_back(stage: Stage, *, volumes: bool) -> bool:
-    """Whether the preview of the older version passes."""
+    """Return whether the preflight check allows a downgrade to 8.1."""
     olds, news = (prepared(stage, version=version, persistent=volumes) for version in ("9.1.2", "8.1.8"))
     return PreflightProvider().check(olds, news).failures == []
 

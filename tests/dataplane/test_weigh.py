@@ -1,4 +1,4 @@
-"""What slots hold, as real servers tell it, before they are moved and while they are."""
+"""Estimates of the keys and bytes in slots, from real servers, before and during a migration."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ from valkeyctl.dataplane.slots import SlotSet, planned_layout, union
 THREE = Spec("t", 3, 0, planned_layout(3), formed=True, node_timeout_ms=NODE_TIMEOUT_MS)
 FOUR = replace(THREE, shards=4, layout=planned_layout(4, THREE.layout))
 VALUE = b"x" * 10_000
-#: What an allocator and a hash table add to values of that size, more or less.
+#: Bounds for the ratio of estimate to payload, which allow for allocator and hash table overhead.
 LEAST, MOST = 0.9, 1.3
-#: Thousands of questions at once, on a machine that runs other tests beside these.
+#: A timeout for thousands of pipelined commands on a machine that also runs other tests.
 LONG_S = 8.0
 
 
 def fill(fleet: Fleet, shard: int, slots: SlotSet, count: int) -> None:
-    """So many keys of these slots, spread over them."""
+    """Write `count` keys, spread over the first range of `slots`."""
     first, last = slots.ranges[0]
     with fleet.client(Member(shard, 0)) as client, client.pipeline(transaction=False) as pipe:
         for number in range(count):
@@ -41,9 +41,9 @@ def fill(fleet: Fleet, shard: int, slots: SlotSet, count: int) -> None:
 
 
 def weighed(fleet: Fleet, spec: Spec) -> Weight:
-    k = ClusterState(spec, scenes.look(fleet, spec))
-    with ConnectionPool(fleet.dialer, timeout_s=LONG_S, max_parallel=8) as links:
-        return weigh(links, giving(k), fleet.directory())
+    state = ClusterState(spec, scenes.look(fleet, spec))
+    with ConnectionPool(fleet.dialer, timeout_s=LONG_S, max_parallel=8) as pool:
+        return weigh(pool, giving(state), fleet.directory())
 
 
 def assert_about(size: float, count: int) -> None:
@@ -57,15 +57,15 @@ def test_keys_are_counted_and_bytes_are_about_right(line: str) -> None:
         for shard, moves in ((0, 100), (1, 200), (2, 300)):
             fill(fleet, shard, THREE.layout[shard] & FOUR.layout[3], moves)
             fill(fleet, shard, THREE.layout[shard] - FOUR.layout[3], 200)
-        found = weighed(fleet, FOUR)
-        assert set(found.sizes) == set(FOUR.layout[3])
-        assert sum(found.keys.values()) == 600
-        assert_about(sum(found.sizes.values()), 600)
+        weight = weighed(fleet, FOUR)
+        assert set(weight.sizes) == set(FOUR.layout[3])
+        assert sum(weight.keys.values()) == 600
+        assert_about(sum(weight.sizes.values()), 600)
         for shard, moves in ((0, 100), (1, 200), (2, 300)):
             slots = THREE.layout[shard] & FOUR.layout[3]
-            assert sum(found.keys[slot] for slot in slots) == moves
-            assert_about(found.size_of(slots), moves)
-        assert not found.unknown
+            assert sum(weight.keys[slot] for slot in slots) == moves
+            assert_about(weight.size_of(slots), moves)
+        assert not weight.unknown
 
 
 def test_of_shards_that_leave_all_is_counted_and_who_is_silent_or_says_no_is_unknown(line: str) -> None:
@@ -73,32 +73,32 @@ def test_of_shards_that_leave_all_is_counted_and_who_is_silent_or_says_no_is_unk
     with Fleet(THREE, line) as fleet:
         scenes.run_fresh(fleet)
         fill(fleet, 1, THREE.layout[1], 150)
-        found = weighed(fleet, two)
-        assert sum(found.keys.values()) == fleet.ask(Member(1, 0), "DBSIZE") == 150
-        assert set(found.sizes) == set(union(THREE.layout[1:])), "one without keys counts too"
-        assert found.size_of(THREE.layout[2]) == 0
-        assert_about(sum(found.sizes.values()), 150)
+        weight = weighed(fleet, two)
+        assert sum(weight.keys.values()) == fleet.ask(Member(1, 0), "DBSIZE") == 150
+        assert set(weight.sizes) == set(union(THREE.layout[1:])), "one without keys counts too"
+        assert weight.size_of(THREE.layout[2]) == 0
+        assert_about(sum(weight.sizes.values()), 150)
 
-        k = ClusterState(two, scenes.look(fleet, two))
+        state = ClusterState(two, scenes.look(fleet, two))
         fleet.servers[Member(2, 0)].freeze()
-        with ConnectionPool(fleet.dialer, timeout_s=LONG_S, max_parallel=8) as links:
-            found = weigh(links, giving(k), fleet.directory())
+        with ConnectionPool(fleet.dialer, timeout_s=LONG_S, max_parallel=8) as pool:
+            weight = weigh(pool, giving(state), fleet.directory())
         fleet.servers[Member(2, 0)].thaw()
-        assert found.unknown == THREE.layout[2]
-        assert sum(found.keys.values()) == 150
+        assert weight.unknown == THREE.layout[2]
+        assert sum(weight.keys.values()) == 150
 
         names = [name for name in COMMANDS_NEEDED if name != "cluster|countkeysinslot"]
         for member in THREE.members:
             fleet.ask(member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "-@all", *(f"+{n}" for n in names))
         fleet.login = Credentials("op", "secret")
-        with ConnectionPool(fleet.dialer, timeout_s=LONG_S, max_parallel=8) as links:
-            found = weigh(links, giving(k), fleet.directory())
-        assert found.unknown == union(THREE.layout[1:])
-        assert found.keys == {}
+        with ConnectionPool(fleet.dialer, timeout_s=LONG_S, max_parallel=8) as pool:
+            weight = weigh(pool, giving(state), fleet.directory())
+        assert weight.unknown == union(THREE.layout[1:])
+        assert weight.keys == {}
 
 
 def test_progress_tells_slots_and_bytes_and_the_time_left(line: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """In small pieces, each of which is told."""
+    """The migration uses small batches, and reports progress after each."""
     monkeypatch.setattr(rebalance, "MOST_KEYS_AT_ONCE", 50)
     monkeypatch.setattr(rebalance, "MOST_OPEN", 256)
     monkeypatch.setattr(progress, "WEIGH_AFTER_S", 0.0)
@@ -109,17 +109,17 @@ def test_progress_tells_slots_and_bytes_and_the_time_left(line: str, monkeypatch
             fill(fleet, shard, THREE.layout[shard] & FOUR.layout[3], 400)
             fill(fleet, shard, THREE.layout[shard] - FOUR.layout[3], 400)
         fleet.start(Member(3, 0))
-        told = scenes.Told()
-        scenes.assert_ready(fleet, scenes.run(fleet, FOUR, told=told), FOUR)
+        reports = scenes.Told()
+        scenes.assert_ready(fleet, scenes.run(fleet, FOUR, told=reports), FOUR)
     pattern = r"(\d+) of (\d+) slots moved, about (\d+) of (\d+) MB(, about \d+ (?:s|min) left)?; 4 of 4 members answer"
-    lines = [found for now in told.lines if (found := re.fullmatch(pattern, now.text))]
+    lines = [match for update in reports.lines if (match := re.fullmatch(pattern, update.text))]
     assert len(lines) > 3
-    assert {int(found[2]) for found in lines} == {4096}
-    for told_mb in {int(found[4]) for found in lines}:
-        assert_about(told_mb * MB, 1200)
+    assert {int(match[2]) for match in lines} == {4096}
+    for total_mb in {int(match[4]) for match in lines}:
+        assert_about(total_mb * MB, 1200)
     for column in (1, 3):
-        numbers = [int(found[column]) for found in lines]
+        numbers = [int(match[column]) for match in lines]
         assert numbers == sorted(numbers)
         assert numbers[-1] > numbers[0]
-    assert all(found[5] for found in lines if int(found[1]) and int(found[3])), "there is a pace"
-    assert not any(found[5] for found in lines if not int(found[1])), "there is none yet"
+    assert all(match[5] for match in lines if int(match[1]) and int(match[3])), "there is a pace"
+    assert not any(match[5] for match in lines if not int(match[1])), "there is none yet"

@@ -1,4 +1,4 @@
-"""The largest cluster that there may be is scaled like any other: half of it comes and goes under a writer."""
+"""Scaling from half the maximum shard count to the maximum and back, under a concurrent writer."""
 
 from dataclasses import replace
 
@@ -11,7 +11,7 @@ from tests.dataplane.test_scale import assert_kept, declared, fill, scale
 from valkeyctl.dataplane.model import MAX_SHARDS, Spec
 from valkeyctl.dataplane.slots import planned_layout
 
-#: As users have it: so many servers on one machine answer late now and then.
+#: The production value. With this many servers on one machine, some respond late.
 NODE_TIMEOUT_MS = 5000
 FORMED_S = 120.0
 
@@ -29,7 +29,7 @@ def test_scales_to_the_most_shards_and_back() -> None:
         scenes.run(fleet, deadline_s=FORMED_S)
         keys = fill(fleet, 20)
         with writing(fleet) as written:
-            whole = of(MAX_SHARDS, half)
-            scale(fleet, whole)
-            scale(fleet, of(half.shards, whole))
+            largest = of(MAX_SHARDS, half)
+            scale(fleet, largest)
+            scale(fleet, of(half.shards, largest))
         assert_kept(fleet, written, keys)
