@@ -1,7 +1,7 @@
-"""What the end-to-end tests share: real pulumi, a real Kubernetes, a look at Valkey that owes nothing to the product.
+"""Shared support for the end-to-end tests, which run real Pulumi against the local Kubernetes cluster.
 
-`environment` finds the tools, `kube` speaks with the API server, `program` lays a project out and runs pulumi on it,
-`events` reads what pulumi tells while it works, `probe` asks every Valkey node and judges, `client` reads and writes
-from inside the cluster, `leaks` looks for secrets, `processes` reads /proc, `sandbox` gives a test a namespace and a
-backend of its own and cleans up after it.
+`sandbox` gives each test its own namespace and Pulumi backend. `program` runs Pulumi, `events` parses its event log,
+and `kube` is the Kubernetes API client. `probe` (clusters) and `dataset_probe` (replication groups) check health
+without using product code. `client` and `writer` read and write keys from a Pod. `deployment`, `cluster`, `dataset`
+and `both` wrap deployed instances, and `inside` signals the processes in their Pods.
 """

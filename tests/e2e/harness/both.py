@@ -1,4 +1,4 @@
-"""One dataset of each architecture in one stack: what an `up` does, it does to both, and is waited for once."""
+"""A stack with a `replica` and a `failover` instance, so that one `pulumi up` tests both topologies."""
 
 import re
 import time
@@ -12,7 +12,7 @@ from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S, Deployment
 from tests.e2e.harness.program import Result
 from tests.e2e.harness.sandbox import Sandbox
 
-#: What each is called in the stack.
+# Instance name by topology.
 NAMES = {REPLICA: "cache", FAILOVER: "orders"}
 
 
@@ -21,40 +21,47 @@ class Both(Deployment[Dataset]):
     """A `replica` instance and a `failover` instance in one stack."""
 
     def configure(self, **changes: Any) -> None:
-        """Declare both anew, as `small` has them but for these changes."""
+        """Reset both specs to the `small` defaults plus `changes`, without deploying."""
         for dataset in self.each:
             dataset.configure(**changes)
 
     def configured(self, **changes: Any) -> Result:
-        """Bring up a changed config of both."""
+        """Reset both specs as `configure` does, and run `pulumi up`."""
         self.configure(**changes)
         return self.stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
 
     def previewed(self, pattern: str) -> None:
-        """What a preview says that `up` will do to the servers of each matches this."""
-        said = self.stack.run("preview").output
+        """Assert that `pulumi preview` shows an update that matches `pattern` for each instance."""
+        output = self.stack.run("preview").output
         for dataset in self.each:
-            assert re.search(rf"(PrimaryAssignment|Preflight) {dataset.name} update .*{pattern}", said), said
+            assert re.search(rf"(PrimaryAssignment|Preflight) {dataset.name} update .*{pattern}", output), output
 
     def with_replicas(self, replicas: int) -> "Both":
-        """The same two, from now on with so many replicas."""
+        """Return a copy that expects `replicas` replicas in each instance."""
         return replace(self, each=tuple(dataset.with_replicas(replicas) for dataset in self.each))
 
     def with_new_clients(self) -> "Both":
-        """The same two with clients that know the passwords of now."""
-        made = (of_stack(one.sandbox, self.stack, one.architecture, one.replicas, name=one.name) for one in self.each)
-        return replace(self, each=tuple(made))
+        """Return a copy with new client Pods, which mount the Secrets that the stack outputs name now."""
+        groups = (
+            of_stack(topology.sandbox, self.stack, topology.architecture, topology.replicas, name=topology.name)
+            for topology in self.each
+        )
+        return replace(self, each=tuple(groups))
 
     def ready(self) -> dict[str, Seen]:
-        """What there is, by name; both are Ready now, not soon."""
+        """Assert that both instances are Ready now, and return their observed state by name."""
         return {dataset.name: dataset.ready() for dataset in self.each}
 
     def healed(self) -> dict[str, Seen]:
-        """What there is, by name, once both are Ready without anybody's help."""
+        """Wait until both instances are Ready without a `pulumi up`, and return their observed state by name."""
         return {dataset.name: dataset.healed() for dataset in self.each}
 
     def kill_primaries(self, was: Mapping[str, Seen], watched_s: float) -> dict[str, Seen]:
-        """End the primaries' servers under writers, who go on for so long; what there is, once both are healed."""
+        """Kill both primaries under write load, and return the observed state after recovery.
+
+        `was` is the state that identifies the primaries. The wait for recovery starts `watched_s` seconds after the
+        kill.
+        """
         with self.writing(in_flight=IN_FLIGHT):
             time.sleep(3)
             for dataset in self.each:
@@ -64,9 +71,9 @@ class Both(Deployment[Dataset]):
 
 
 def make_both(sandbox: Sandbox, **changes: Any) -> Both:
-    """Bring them up."""
+    """Deploy both instances in a new stack, with `changes` applied to the `small` defaults."""
     stack = sandbox.stack()
     stack.configure({NAMES[architecture]: small(architecture, **changes) for architecture in BOTH})
     stack.up()
     replicas = int(changes.get("replicas", 2))
-    return Both(stack, tuple(of_stack(sandbox, stack, one, replicas, name=NAMES[one]) for one in BOTH))
+    return Both(stack, tuple(of_stack(sandbox, stack, topology, replicas, name=NAMES[topology]) for topology in BOTH))

@@ -1,4 +1,4 @@
-"""An instance of three shards with a replica each, to be broken, and to be seen becoming whole again by itself."""
+"""Fault injection and a health check for a cluster of three shards with one replica each."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -13,7 +13,7 @@ SHARDS, REPLICAS = 3, 1
 
 @dataclass(frozen=True)
 class Breakable:
-    """The instance in a namespace."""
+    """The cluster under test in one namespace."""
 
     kube: Kube
     namespace: str
@@ -22,12 +22,12 @@ class Breakable:
         return probe.ask(self.kube, self.namespace, INSTANCE)
 
     def primaries(self) -> list[str]:
-        """The Pods of the primaries, by shard."""
+        """Return the Pod names of the primaries, in shard order."""
         nodes = self.nodes()
         return [probe.primary_of(nodes, shard).pod for shard in range(SHARDS)]
 
     def kill(self, pods: Iterable[str]) -> None:
-        """End the servers of these Pods at once, as by SIGKILL."""
+        """Send SIGKILL to the servers of these Pods, as close together as possible."""
         processes = [inside.one(self.namespace, pod, SERVER) for pod in pods]
         for process in processes:
             process.kill()
@@ -37,7 +37,7 @@ class Breakable:
             self.kube.delete("pods", self.namespace, pod)
 
     def whole(self) -> bool:
-        """Whether every node is right, and the API server calls all Pods ready; not, where nodes can't be asked now."""
+        """Return whether all nodes are healthy and all Pods are Ready. An unreachable node yields False."""
         try:
             faults = probe.faults(self.nodes(), INSTANCE, SHARDS, REPLICAS)
         except (probe.SilentError, KeyError, TypeError, StopIteration):
@@ -46,5 +46,7 @@ class Breakable:
 
     def _pods_ready(self) -> bool:
         pods = self.kube.items("pods", self.namespace, f"app.kubernetes.io/instance={INSTANCE}")
-        told = [{c["type"]: c["status"] for c in pod["status"].get("conditions", [])} for pod in pods]
-        return len(told) == SHARDS * (REPLICAS + 1) and all(one.get("Ready") == "True" for one in told)
+        conditions = [{c["type"]: c["status"] for c in pod["status"].get("conditions", [])} for pod in pods]
+        return len(conditions) == SHARDS * (REPLICAS + 1) and all(
+            by_type.get("Ready") == "True" for by_type in conditions
+        )

@@ -1,4 +1,4 @@
-"""Certificates for an instance, as somebody brings them who has an authority."""
+"""TLS certificates for test instances, issued by a test CA and stored in a user-provided Secret."""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -9,13 +9,13 @@ from tests.e2e.harness import direct
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox
 
-SECRET = "certificates"  # noqa: S105 - a name
+SECRET = "certificates"  # noqa: S105 - a Secret name, not a password
 #: The kubelet updates a mounted Secret within about a minute, and Sentinels then restart one at a time.
 RENEWAL_TIMEOUT_S = 240
 
 
 class Certified:
-    """A namespace with the certificates of an instance, and how they are renewed."""
+    """A namespace with a TLS Secret that a test can renew or corrupt."""
 
     def __init__(
         self,
@@ -30,22 +30,22 @@ class Certified:
         self._authority, self._kube, self._namespace = Authority(folder), kube, sandbox.namespace
         self._secret = secret
         domain = f"{sandbox.namespace}.svc"
-        services = [f"{name}{one}.{domain}" for name in instances for one in ("", "-rw", "-ro", "-sentinel")]
-        # As the harness asks for them.
-        services += [one.partition(".")[0] for one in services]
+        services = [f"{name}{part}.{domain}" for name in instances for part in ("", "-rw", "-ro", "-sentinel")]
+        # Test clients connect by the short Service name.
+        services += [part.partition(".")[0] for part in services]
         self.names = [
-            *(f"*.{name}-{one}.{domain}" for name in instances for one in ("headless", "sentinel")),
+            *(f"*.{name}-{part}.{domain}" for name in instances for part in ("headless", "sentinel")),
             *services,
         ]
         kube.create_namespace(sandbox.namespace)
-        kube.create("secrets", sandbox.namespace, {"metadata": {"name": secret}, "stringData": self._new()})
+        kube.create("secrets", sandbox.namespace, {"metadata": {"name": secret}, "stringData": self._issue()})
 
     def renew(self) -> None:
-        """Another certificate by the same authority, as long before the former one runs out."""
-        self._kube.patch("secrets", self._namespace, self._secret, {"stringData": self._new()})
+        """Replace the certificate with a new one from the same CA, as a routine renewal does."""
+        self._kube.patch("secrets", self._namespace, self._secret, {"stringData": self._issue()})
 
     def spoil(self) -> None:
-        """A key that is another certificate's."""
+        """Replace the private key with one that does not match the certificate."""
         self._kube.patch(
             "secrets",
             self._namespace,
@@ -53,7 +53,7 @@ class Certified:
             {"stringData": {"tls.key": self._authority.secret("x")["tls.key"]}},
         )
 
-    def _new(self) -> dict[str, str]:
+    def _issue(self) -> dict[str, str]:
         return self._authority.secret(*self.names)
 
 
@@ -63,10 +63,10 @@ def served_certificates(kube: Kube, namespace: str) -> dict[str, str]:
     Pods that do not accept connections are left out.
     """
     found: dict[str, str] = {}
-    for name, door in (("valkey", direct.SERVER), ("valkey-sentinel", direct.SENTINEL)):
+    for name, process_type in (("valkey", direct.SERVER), ("valkey-sentinel", direct.SENTINEL)):
         for pod in kube.items("pods", namespace, f"app.kubernetes.io/name={name}"):
             with suppress(direct.UnreachableError):
-                found[pod["metadata"]["name"]] = direct.certificate(pod, door)
+                found[pod["metadata"]["name"]] = direct.certificate(pod, process_type)
     return found
 
 

@@ -1,6 +1,6 @@
-"""A client inside the cluster: a Pod of a Python image with valkey-py.
+"""A Valkey client Pod that runs `client_script` with valkey-py inside the Kubernetes cluster.
 
-What its commands call `host` is the name of a cluster's Service, or one of `service` and `sentinels`.
+A `host` argument is the Service name of a Valkey cluster, or a result of `service`, `kept` or `sentinels`.
 """
 
 import base64
@@ -18,13 +18,13 @@ import valkey
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.writer import Record, Rivals, rivalling, writing
 
-#: Python with bytecode, of the local platform.
+# The local platform's Python image, which includes precompiled bytecode.
 PYTHON = "localhost/python:3.13"
 NAME = "client"
-#: Where the library is; the script waits for it.
-LIBRARY = "/tmp/lib"  # noqa: S108 - in a container of its own
-#: The library comes without bytecode: the first call compiles what it imports for all others.
-BYTECODE = "/tmp/bytecode"  # noqa: S108 - as above
+# Where the Pod unpacks valkey-py. The script waits for this directory.
+LIBRARY = "/tmp/lib"  # noqa: S108 - private to the container
+# The archive has no bytecode, so the first command compiles it here for later commands.
+BYTECODE = "/tmp/bytecode"  # noqa: S108 - private to the container
 _START = f"""
 python -m zipfile -e /client/valkey.zip {LIBRARY}.new
 mv {LIBRARY}.new {LIBRARY}
@@ -34,7 +34,7 @@ exec sleep 3600
 
 @cache
 def _archive() -> str:
-    """The installed valkey-py as a zip file, in base64; Python imports from it as it is."""
+    """Return the installed valkey-py sources as a base64-encoded zip file."""
     package = Path(valkey.__file__).parent
     data = io.BytesIO()
     with zipfile.ZipFile(data, "w", zipfile.ZIP_DEFLATED) as archive:
@@ -44,25 +44,25 @@ def _archive() -> str:
 
 
 def service(name: str) -> str:
-    """The single server behind a Service, or a Pod."""
+    """Return the `host` value for a standalone server behind a Service or at a Pod address."""
     return f"one:{name}"
 
 
 def kept(name: str) -> str:
-    """The same, by a client that stays connected to whom it has found, whatever that one answers."""
+    """Return a `host` value like `service`, for a writer that keeps its connection after an error reply."""
     return f"kept:{name}"
 
 
 def sentinels(name: str, monitored: str) -> str:
-    """The primary that the Sentinels behind a Service know by its monitored name."""
+    """Return the `host` value for the primary that the Sentinels behind Service `name` monitor as `monitored`."""
     return f"sentinel:{name}/{monitored}"
 
 
 class Client:
-    """One client Pod in `namespace`, with the password in Secret `secret` under `key`.
+    """A client Pod in `namespace` that authenticates with the password under `key` in Secret `secret`.
 
-    `watchers`: the Secret of Sentinels, for a client that asks them. `node`: where it is to run. `tls`: the Secret with
-    the authority that has signed for the servers, where they speak TLS.
+    `watchers` names the Secret with the Sentinel password, `node` pins the Pod to a Kubernetes node, and `tls` names
+    the Secret with the CA certificate. The constructor creates the Pod and waits until it runs.
     """
 
     def __init__(
@@ -109,39 +109,39 @@ class Client:
         eventually(f"client Pod {namespace}/{name} runs", running, timeout_s=60)
 
     def remove(self) -> None:
-        """Take the Pod and its ConfigMap away: a namespace with anything of others in it stays."""
+        """Delete the Pod and its ConfigMap. Teardown keeps a namespace that still contains foreign objects."""
         self._kube.delete("pods", self._namespace, self._name)
         self._kube.delete("configmaps", self._namespace, self._name)
 
     def write(self, host: str, count: int, *, first: int = 0) -> list[int]:
-        """Write keys; returns the numbers that Valkey acknowledged."""
+        """Write `count` keys, numbered from `first`, and return the numbers that Valkey acknowledged."""
         return self._run("write", host, str(first), str(count))
 
     def fill(self, host: str, count: int, size: int) -> None:
-        """Write so many keys of so many random bytes, quickly; they are not among those of `write`."""
+        """Bulk-write `count` keys of `size` random bytes each. Their names differ from those of `write`."""
         assert self._run("fill", host, str(count), str(size), timeout_s=300) == count
 
     def writing(self, host: str, **more: Any) -> AbstractContextManager[Record]:
-        """A writer for as long as a block runs; see `writer`, which takes `more`."""
+        """Run a background writer during the block. `more` goes to `writer.writing`."""
         return writing(self._namespace, self._name, host, **more)
 
     def rivalling(self, hosts: Sequence[str], *, every_ms: float = 20) -> AbstractContextManager[Rivals]:
-        """A writer to each of these servers, at its own address, for as long as a block runs; see `writer`."""
+        """Write to each of these servers directly during the block, to detect split brain. See `writer.rivalling`."""
         return rivalling(self._namespace, self._name, hosts, every_ms=every_ms)
 
     def lost(self, host: str, numbers: Sequence[int]) -> list[int]:
-        """Those of `numbers` whose key is missing or has another value."""
+        """Return the `numbers` whose key is missing or has the wrong value."""
         return self._run("verify", host, stdin=json.dumps(list(numbers)))
 
     def count(self, host: str) -> int:
         return self._run("count", host)
 
     def connects(self, host: str, port: int) -> bool:
-        """Whether a TCP connection opens."""
+        """Return whether the Pod can open a TCP connection to `host` and `port`."""
         return self._run("connect", host, str(port))
 
     def _run(self, *arguments: str, stdin: str | None = None, timeout_s: float = 60) -> Any:
-        done = self._kube.execute_again(
+        result = self._kube.execute_again(
             self._namespace,
             self._name,
             ["python", "/client/client.py", *arguments],
@@ -149,8 +149,8 @@ class Client:
             stdin=stdin,
             timeout_s=timeout_s,
         )
-        assert done.code == 0, f"client {arguments}: {done.out}{done.err}"
-        return json.loads(done.out)
+        assert result.code == 0, f"client {arguments}: {result.out}{result.err}"
+        return json.loads(result.out)
 
 
 def _mount(pod: dict[str, Any], name: str, secret: str) -> None:
@@ -159,7 +159,7 @@ def _mount(pod: dict[str, Any], name: str, secret: str) -> None:
 
 
 def _pod(name: str, secret: str, key: str) -> dict[str, Any]:
-    # Namespaces of the product hold their Pods to the restricted Pod Security Standard, so this one keeps it too.
+    # The product's namespaces enforce the restricted Pod Security Standard, so this Pod must comply.
     return {
         "metadata": {"name": name, "labels": {"app": name}},
         "spec": {
@@ -184,7 +184,7 @@ def _pod(name: str, secret: str, key: str) -> dict[str, Any]:
                         {"name": "PASSWORD_KEY", "value": key},
                     ],
                     "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
-                    # As an application has: without, it gets a processor after everybody else, and tells that as a gap.
+                    # Without a CPU request the client is starved, and reports that as a write gap.
                     "resources": {"requests": {"cpu": "200m"}},
                     "volumeMounts": [
                         {"name": "client", "mountPath": "/client"},

@@ -1,24 +1,25 @@
-"""Runs in a Pod inside the cluster: a Valkey client as an application has it. Speaks JSON on its output.
+"""The script that runs in the client Pod. It uses valkey-py as an application would, and prints JSON.
 
-HOST is the name of a cluster's Service; or `one:NAME`, a Service or a Pod with a single server behind it; or
-`sentinel:SERVICE/NAME`, the primary that the Sentinels behind SERVICE call NAME; or `kept:NAME`, as `one:NAME` by a
-client that keeps its connection for as long as the server does.
+HOST is one of:
+  NAME: the Service of a Valkey cluster.
+  one:NAME: a Service or Pod address of a standalone server.
+  kept:NAME: the same, but `record` keeps its connection after an error reply.
+  sentinel:SERVICE/NAME: the primary that the Sentinels behind SERVICE monitor as NAME.
 
-python client.py write HOST FIRST COUNT    writes k<n> = v<n>; prints the numbers that were acknowledged
-python client.py fill HOST COUNT SIZE      writes f<n> = SIZE random bytes, many at a time; prints how many
-python client.py verify HOST               reads numbers from stdin; prints those whose value is not as written
-python client.py count HOST                prints the number of keys on all primaries
-python client.py connect HOST PORT         prints whether a connection opens within two seconds
-python client.py record HOST FIRST EVERY_MS STOP WAIT RECOVERY_S
-    writes k<n> = v<n>, one at a time, until the file STOP exists; a write that fails is tried again until it succeeds.
-    WAIT: after each write WAIT that many replicas, for 1 s at most; only what they confirmed counts as acknowledged.
-    RECOVERY_S: unless 0, keep trying for that many seconds after STOP, until one more write succeeds ("recovered").
-    Prints "started" on standard error with the first acknowledged write, and at the end
-    {"first", "acknowledged", "unconfirmed", "gap_ms", "waited_ms", "gap_at_s", "errors"}: numbers from `first` on.
-python client.py rivals HOST,HOST,… FIRST EVERY_MS STOP
-    writes to each of these servers at its own address, all at a time, until the file STOP exists. Prints "started" on
-    standard error at once, and at the end for each HOST [[number, sent, acknowledged], …] of the writes that it took,
-    with times in seconds of the machine's own clock, which all Pods on all nodes here share.
+Commands (`python client.py COMMAND ...`):
+  write HOST FIRST COUNT: Set k<n> = v<n>, and print the acknowledged numbers.
+  fill HOST COUNT SIZE: Set f<n> to SIZE random bytes in pipelines, and print the count.
+  verify HOST: Read numbers from stdin, and print those whose value is missing or wrong.
+  count HOST: Print the number of keys on all primaries.
+  connect HOST PORT: Print whether a TCP connection opens within two seconds.
+  record HOST FIRST EVERY_MS STOP WAIT RECOVERY_S: Set k<n> = v<n> sequentially until the file STOP exists, retrying
+      failed writes. Unless WAIT is 0, a write that fewer than WAIT replicas confirm within 1 s is listed as
+      "unconfirmed". Unless RECOVERY_S is 0, keep trying for that many seconds after STOP, until one more write
+      succeeds ("recovered"). Print "started" on stderr after the first write, and the statistics at the end (see
+      `writer.Record`).
+  rivals HOST,HOST,... FIRST EVERY_MS STOP: Write to all these servers directly and concurrently until the file STOP
+      exists. Print "started" on stderr at once, and [[number, sent, acknowledged], ...] for each HOST at the end.
+      Times are seconds on the monotonic clock, which all Pods of the local cluster share.
 """
 
 import importlib
@@ -41,10 +42,10 @@ PASSWORD = Path("/password") / os.environ.get("PASSWORD_KEY", "password")
 SENTINELS_PASSWORD = Path("/sentinel/password")
 AUTHORITY = Path("/tls/ca.crt")
 PATIENCE_S = 5
-#: How long a write may still take after the writer was asked to stop.
+# Seconds that a write may still take after the stop file appears.
 LAST_WRITE_S = 2
 VERIFY_BATCH = 1000
-#: So long the thread sleeps that notices when this process isn't run.
+# Sleep interval of the thread that detects scheduling pauses.
 NAP_S = 0.005
 
 
@@ -64,8 +65,8 @@ def single(host: str) -> Any:
 def watched(host: str, name: str) -> Any:
     from valkey.sentinel import Sentinel  # noqa: PLC0415 - only needed by some commands
 
-    asking = {"password": SENTINELS_PASSWORD.read_bytes().decode(), "socket_timeout": PATIENCE_S, **_tls()}
-    return Sentinel([(host, 26379)], sentinel_kwargs=asking, **_options()).master_for(name)
+    sentinel_options = {"password": SENTINELS_PASSWORD.read_bytes().decode(), "socket_timeout": PATIENCE_S, **_tls()}
+    return Sentinel([(host, 26379)], sentinel_kwargs=sentinel_options, **_options()).master_for(name)
 
 
 def _options() -> dict[str, Any]:
@@ -141,15 +142,15 @@ def connect(host: str, port: int) -> bool:
 
 
 class Pauses:
-    """When this process itself wasn't run, told by a thread that does nothing but sleep."""
+    """A record of the intervals in which this process was not scheduled, detected as oversleeping of a thread."""
 
     def __init__(self) -> None:
-        """Begin."""
+        """Start the detection thread."""
         self._found: list[tuple[float, float]] = []
         threading.Thread(target=self._watch, name="pauses", daemon=True).start()
 
     def without(self, begin: float, end: float) -> float:
-        """Seconds between two moments of the monotonic clock in which this process could have gone on."""
+        """Return the seconds between two monotonic timestamps, excluding scheduling pauses."""
         return end - begin - sum(max(0.0, min(end, last) - max(begin, first)) for first, last in self._found)
 
     def _watch(self) -> None:
@@ -163,7 +164,7 @@ class Pauses:
 
 
 class Interrupted(BaseException):
-    """Ends a write that the client library is still retrying. It is no Exception, which the library would catch."""
+    """The signal to abort a write that valkey-py is retrying. Not an Exception, which the library would catch."""
 
 
 @contextmanager
@@ -190,11 +191,12 @@ def interrupted_after(stop: str, seconds: float) -> Generator[None]:
 
 
 def record(host: str, first: int, every_ms: float, stop: str, wait: int, *, recovery_s: float) -> dict[str, Any]:
-    from valkey.exceptions import ValkeyClusterException, ValkeyError  # noqa: PLC0415 - the first is none of the second
+    # Neither is a subclass of the other.
+    from valkey.exceptions import ValkeyClusterException, ValkeyError  # noqa: PLC0415
 
     client = client_of(host)
     number, errors, unconfirmed = first, dict[str, int](), list[int]()
-    began = last = time.monotonic()
+    started = last = time.monotonic()
     gap_ms, gap_at_s, pauses, gaps = 0.0, 0.0, Pauses(), list[tuple[float, float]]()
     recovered = False
     with interrupted_after(stop, recovery_s or LAST_WRITE_S):
@@ -216,13 +218,13 @@ def record(host: str, first: int, every_ms: float, stop: str, wait: int, *, reco
                 sys.stderr.write("started\n")
                 sys.stderr.flush()
             elif (now - last) * 1000 > gap_ms:
-                gap_ms, gap_at_s = (now - last) * 1000, last - began
+                gap_ms, gap_at_s = (now - last) * 1000, last - started
             if number != first and now - last > 4 * NAP_S:
                 gaps.append((last, now))
             last, recovered = now, stopping
             number += 1
             time.sleep(every_ms / 1000)
-    # A writer that still waits when it is stopped has its gap, too.
+    # Count the gap of a writer that is still blocked when it is stopped.
     since, now = last + every_ms / 1000, time.monotonic()
     gap_ms = max(gap_ms, (now - since) * 1000)
     gaps.append((since, max(since, now)))
@@ -239,12 +241,12 @@ def record(host: str, first: int, every_ms: float, stop: str, wait: int, *, reco
 
 
 def library_is_there() -> None:
-    """It is laid out while the Pod starts."""
+    """Wait up to `LIBRARY_S` seconds for the Pod's start command to unpack valkey-py."""
     library = Path(os.environ["PYTHONPATH"])
     deadline = time.monotonic() + LIBRARY_S
     while not library.exists() and time.monotonic() < deadline:
         time.sleep(0.1)
-    # A folder that wasn't there when Python started is believed missing.
+    # Python caches the absence of a path that did not exist at startup.
     importlib.invalidate_caches()
 
 
@@ -252,19 +254,19 @@ def rivals(hosts: list[str], first: int, every_ms: float, stop: str) -> dict[str
     sys.stderr.write("started\n")
     sys.stderr.flush()
     with ThreadPoolExecutor(len(hosts)) as pool:
-        ranges = [first + place * 1_000_000 for place in range(len(hosts))]
-        found = pool.map(lambda host, start: _taken(host, start, every_ms, stop), hosts, ranges)
+        ranges = [first + index * 1_000_000 for index in range(len(hosts))]
+        found = pool.map(lambda host, start: _accepted_writes(host, start, every_ms, stop), hosts, ranges)
         return dict(zip(hosts, found, strict=True))
 
 
-def _taken(host: str, first: int, every_ms: float, stop: str) -> list[tuple[int, float, float]]:
-    """What a server took of what was written to it, one at a time."""
+def _accepted_writes(host: str, first: int, every_ms: float, stop: str) -> list[tuple[int, float, float]]:
+    """Write to one server until `stop` exists, and return (number, sent, acknowledged) for each accepted write."""
     from valkey import Valkey  # noqa: PLC0415 - only needed by some commands
     from valkey.exceptions import ValkeyError  # noqa: PLC0415
 
-    # Whom nobody hears is to be tried again soon.
+    # Use short timeouts, so that an unreachable server is retried soon.
     client = Valkey(host=host, port=6379, **{**_options(), "socket_timeout": 1, "socket_connect_timeout": 1})
-    number, taken = first, list[tuple[int, float, float]]()
+    number, accepted = first, list[tuple[int, float, float]]()
     while not Path(stop).exists():
         sent = time.monotonic()
         try:
@@ -272,16 +274,16 @@ def _taken(host: str, first: int, every_ms: float, stop: str) -> list[tuple[int,
         except (ValkeyError, OSError):
             time.sleep(0.02)
         else:
-            taken.append((number, sent, time.monotonic()))
+            accepted.append((number, sent, time.monotonic()))
             time.sleep(every_ms / 1000)
         number += 1
-    return taken
+    return accepted
 
 
 def _confirmed(client: Any, host: str, key: str, wait: int) -> int:
-    """How many replicas have what was written to the server of `key`; waits for 1 s at most."""
-    whom = {} if ":" in host else {"target_nodes": client.get_node_from_key(key)}
-    return client.execute_command("WAIT", wait, 1000, **whom)
+    """Return how many replicas confirm the writes to the server of `key` within 1 s (`WAIT`)."""
+    target = {} if ":" in host else {"target_nodes": client.get_node_from_key(key)}
+    return client.execute_command("WAIT", wait, 1000, **target)
 
 
 COMMANDS: dict[str, Callable[..., object]] = {

@@ -1,4 +1,4 @@
-"""A dataset with a client: a primary and two replicas, that the agents fail over, or three Sentinels."""
+"""A deployed replication group (`replica` or `failover` topology) with a client Pod and fault injection."""
 
 from collections.abc import Generator, Iterable, Mapping
 from contextlib import contextmanager
@@ -16,33 +16,33 @@ from tests.e2e.harness.sandbox import INSTANCE, Sandbox
 
 REPLICA, FAILOVER = "replica", "failover"
 BOTH = (REPLICA, FAILOVER)
-#: Acknowledged by a primary, and not yet sent to a replica when it was killed: what is in flight, at one each 5 ms.
+# Acknowledged writes that a writer may lose when its primary is killed, because replication is asynchronous.
 IN_FLIGHT = 5
 #: How long a failover or a repair may take while other tests share the CPUs. `bench/` measures the real times.
 RECOVERY_TIMEOUT_S = 90
-#: Where no role moves a writer notices nothing, but that others work on the machine.
+# The longest acceptable write gap when the primary does not change. It allows for CPU contention.
 STEADY_MS = 2000
 
 
 def small(architecture: str, **changes: Any) -> dict[str, Any]:
-    """The config of a dataset of little weight with 2 replicas; `changes` are keys over it.
+    """Return the spec of a low-resource replication group with 2 replicas. `changes` override top-level keys.
 
-    Its Sentinels call a server down after 2 s.
+    In the `failover` topology, the Sentinels consider a server down after 2 s.
     """
     requests = {"cpu": "10m", "memory": "32Mi"}
-    watched: dict[str, Any] = {"sentinel": watching()} if architecture == FAILOVER else {}
+    sentinel_spec: dict[str, Any] = {"sentinel": watching()} if architecture == FAILOVER else {}
     return {
         "architecture": architecture,
         "agent": {"image": PYTHON},
         "replicas": 2,
         "resources": {"requests": requests, "limits": {"memory": "64Mi"}},
-        **watched,
+        **sentinel_spec,
         **changes,
     }
 
 
 def watching(**changes: Any) -> dict[str, Any]:
-    """The key `sentinel` of such a config."""
+    """Return the `sentinel` section of a `small` spec. `changes` override its keys."""
     requests = {"cpu": "10m", "memory": "16Mi"}
     return {
         "downAfterMilliseconds": 2000,
@@ -53,12 +53,12 @@ def watching(**changes: Any) -> dict[str, Any]:
 
 
 def uids(seen: Seen) -> set[str]:
-    """The uids of the servers' Pods."""
+    """Return the UIDs of the server Pods."""
     return {server.uid for server in seen.servers.values()}
 
 
 def client_of(sandbox: Sandbox, stack: Stack, *, instance: str = INSTANCE, **more: Any) -> Client:
-    """A client Pod with the passwords which the stack's outputs name; `more` as for `Client`."""
+    """Create a client Pod that uses the Secrets named in the stack outputs. `more` goes to `Client`."""
     output = stack.outputs()[instance]
     watchers = output.get("sentinelSecretName")
     return Client(
@@ -73,7 +73,7 @@ def client_of(sandbox: Sandbox, stack: Stack, *, instance: str = INSTANCE, **mor
 
 @dataclass(frozen=True)
 class Dataset(Instance):
-    """One that was brought up as `small` has it, with these numbers of members."""
+    """A deployed replication group. `replicas` and `sentinels` are the counts that the health checks expect."""
 
     sandbox: Sandbox
     stack: Stack
@@ -93,73 +93,73 @@ class Dataset(Instance):
 
     @property
     def rw(self) -> str:
-        """The Service that leads to the primary."""
+        """The name of the Service that routes to the primary."""
         return f"{self.name}-rw"
 
     @property
     def ro(self) -> str:
-        """The Service that leads to the replicas."""
+        """The name of the Service that routes to the replicas."""
         return f"{self.name}-ro"
 
     @property
     def endpoints(self) -> list[str]:
         """Return the `-rw` Service and, in the `failover` topology, the Sentinels."""
-        asked = sentinels(f"{self.name}-sentinel", f"{self.namespace}.{self.name}")
-        return [service(self.rw), *([asked] if self.sentinels else [])]
+        via_sentinels = sentinels(f"{self.name}-sentinel", f"{self.namespace}.{self.name}")
+        return [service(self.rw), *([via_sentinels] if self.sentinels else [])]
 
     def pod(self, ordinal: int) -> str:
-        """The name of a server's Pod."""
+        """Return the name of the server Pod with this ordinal."""
         return f"{self.name}-s0-{ordinal}"
 
     def with_replicas(self, replicas: int) -> "Dataset":
-        """The same one, from now on with so many replicas."""
+        """Return a copy that expects `replicas` replicas."""
         return replace(self, replicas=replicas)
 
     def with_sentinels(self, sentinels: int) -> "Dataset":
-        """The same one, from now on with so many Sentinels."""
+        """Return a copy that expects `sentinels` Sentinels."""
         return replace(self, sentinels=sentinels)
 
     def ready(self) -> Seen:
-        """What there is; it is Ready now, not soon."""
+        """Assert that the instance is Ready now, and return its observed state."""
         return dataset_probe.assert_ready(self.kube, self.namespace, self.name, self.replicas, self.sentinels)
 
     def healed(self) -> Seen:
-        """What there is, once it is Ready without anybody's help."""
+        """Wait until the instance is Ready without a `pulumi up`, and return its observed state."""
         return dataset_probe.eventually_ready(
             self.kube, self.namespace, self.name, self.replicas, self.sentinels, timeout_s=RECOVERY_TIMEOUT_S
         )
 
     def primary(self) -> str:
-        """Its Pod, as the servers themselves say."""
+        """Return the name of the Pod whose server reports the primary role."""
         return dataset_probe.ask(self.kube, self.namespace, self.name).primary.pod
 
     def configure(self, **changes: Any) -> None:
-        """Declare it anew, as `small` has it but for these changes."""
+        """Reset the spec to the `small` defaults plus `changes`, without deploying."""
         self.stack.change(self.name, small(self.architecture, **changes))
 
     def configured(self, *, timeout_s: float = 2 * UP_TIMEOUT_S, **changes: Any) -> Result:
-        """Bring up a changed config."""
+        """Reset the spec as `configure` does, and run `pulumi up`."""
         self.configure(**changes)
         return self.stack.up(timeout_s=timeout_s)
 
     def kill_server(self, pod: str) -> None:
-        """End a Pod's server, as by SIGKILL."""
+        """Send SIGKILL to the server in a Pod."""
         inside.one(self.namespace, pod, SERVER).kill()
 
     def delete(self, pods: Iterable[str], *, grace_s: int | None = None) -> None:
-        """Delete these Pods at once, and return once each has been replaced."""
+        """Delete these Pods together, and wait until each has been recreated."""
         with self._replaced(pods) as before:
             for pod in before:
                 self.kube.delete("pods", self.namespace, pod, grace_s=grace_s)
 
     def evict(self, pod: str) -> None:
-        """Have a Pod go as a drain of its node does, and return once it has been replaced."""
+        """Evict a Pod as a node drain does, and wait until it has been recreated."""
         with self._replaced([pod]):
             self.kube.evict(self.namespace, pod)
 
     @contextmanager
     def _replaced(self, pods: Iterable[str]) -> Generator[Mapping[str, str]]:
-        """The Pods' uids; after the block, once each has another one."""
+        """Yield the UIDs of the Pods by name. After the block, wait until each Pod has a new UID."""
 
         def uids_now() -> dict[str, str]:
             found = self.kube.items("pods", self.namespace)
@@ -177,7 +177,7 @@ class Dataset(Instance):
 
 
 def make(sandbox: Sandbox, architecture: str, **changes: Any) -> Dataset:
-    """Bring one up, alone in its stack."""
+    """Deploy a replication group in a stack of its own."""
     stack = sandbox.stack(config=small(architecture, **changes))
     stack.up()
     return of_stack(sandbox, stack, architecture, int(changes.get("replicas", 2)))
@@ -186,6 +186,6 @@ def make(sandbox: Sandbox, architecture: str, **changes: Any) -> Dataset:
 def of_stack(
     sandbox: Sandbox, stack: Stack, architecture: str, replicas: int, *, name: str = INSTANCE, watchers: int = 3
 ) -> Dataset:
-    """One that a stack has brought up, with a client. `watchers`: its Sentinels, where it has any."""
+    """Wrap an already deployed instance and create its client Pod. `watchers` is the Sentinel count for `failover`."""
     client = client_of(sandbox, stack, instance=name, name=f"{name}-client")
     return Dataset(sandbox, stack, client, architecture, replicas, watchers if architecture == FAILOVER else 0, name)

@@ -15,7 +15,7 @@ ROLLOUT_TIMEOUT_S = 4 * UP_TIMEOUT_S
 
 
 class Instance:
-    """What the tests do with a deployed instance of any topology. Subclasses provide the attributes."""
+    """The test operations common to deployed instances of all topologies. Subclasses provide the attributes."""
 
     name: str
     stack: Stack

@@ -1,7 +1,7 @@
-"""Speaks to a server of the local cluster from within its Pod's network, as a process in the Pod could.
+"""Direct connections to servers and Sentinels, opened inside the network namespace of their Pod.
 
-A test asks the nodes some hundred times. By `kubectl exec` each of these starts half a dozen processes on a machine
-that has two cores for everything; this costs one connection. It shares no code with the product.
+A test sends hundreds of queries. Each `kubectl exec` would start about six processes, which is too slow on a small
+machine. This module shares no code with the product.
 """
 
 import ctypes
@@ -23,22 +23,29 @@ from tests.e2e.harness.kube import Object
 from tests.e2e.harness.processes import all_processes, command_line
 
 TIMEOUT_S = 5.0
-#: Where a server has them that speaks TLS.
+# The certificate mount in the container. It exists only if TLS is enabled.
 CERTIFICATES = "/etc/valkey-tls"
 _CLONE_NEWNET = 0x40000000
 
 
 class UnreachableError(Exception):
-    """There is no such process, or it gives no answer."""
+    """The server process does not exist or does not respond."""
 
 
 class RefusedError(AssertionError):
-    """The server answered with an error."""
+    """An error reply from the server."""
 
 
 @dataclass(frozen=True)
 class Door:
-    """How a kind of server is found and signed in at. `secret` is a file in its container; "" is the default user."""
+    """The settings for finding one type of server process and authenticating to it.
+
+    Attributes:
+        word: A substring of the process's command line.
+        port: The port on which the process listens.
+        secret: The path of the password file in the container.
+        user: The ACL user, or "" for the default user.
+    """
 
     word: str
     port: int
@@ -51,7 +58,7 @@ SENTINEL = Door("[sentinel]", 26379, "/etc/valkey-sentinel/operator", "_operator
 
 
 def processes(door: Door) -> Mapping[str, int]:
-    """The process ids of all such servers on this machine, by the uids of their Pods."""
+    """Return the PIDs of all processes of this type on the machine, by Pod UID."""
     found = {}
     for pid in all_processes():
         if door.word in command_line(pid) and (pod := _pod_of(pid)):
@@ -60,34 +67,34 @@ def processes(door: Door) -> Mapping[str, int]:
 
 
 class Talk:
-    """A connection that is signed in."""
+    """An authenticated connection."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
     def ask(self, *words: str) -> str:
-        """A command's answer as `valkey-cli` prints it: one element a line, nested ones too.
+        """Send a command and return the reply as `valkey-cli` prints it: flattened, one element per line.
 
-        Raises RefusedError for an answer that is an error, and UnreachableError where none comes.
+        Raises RefusedError on an error reply, and UnreachableError if there is no reply.
         """
         try:
             self._connection.send_command(*words)
-            answer = self._connection.read_response()
+            reply = self._connection.read_response()
         except valkey.ResponseError as error:
             raise RefusedError(f"{' '.join(words)}: {error}") from None
         except (valkey.ConnectionError, valkey.TimeoutError, OSError) as error:
             raise UnreachableError(str(error)) from None
-        return "\n".join(_lines(answer)) + "\n"
+        return "\n".join(_lines(reply)) + "\n"
 
 
 @contextmanager
 def talk(
     pod: Object, door: Door = SERVER, *, at: Mapping[str, int] | None = None, password: str | None = None
 ) -> Iterator[Talk]:
-    """A connection to the server of a Pod, an object of the API. `at`: what `processes` has found, to ask many.
+    """Open an authenticated connection to the server or Sentinel in a Pod.
 
-    `password`: another one than its secret's. Raises UnreachableError, also for a Pod whose container has just ended,
-    and for a password that isn't taken.
+    `at` is a result of `processes`, which saves a scan of /proc per Pod. `password` overrides the mounted password.
+    Raises UnreachableError if the process is gone, or if connecting or authenticating fails.
     """
     name, uid = pod["metadata"]["name"], pod["metadata"]["uid"]
     pid = (processes(door) if at is None else at).get(uid)
@@ -110,20 +117,20 @@ def talk(
 
 
 def certificate(pod: Object, door: Door = SERVER) -> str:
-    """Tells the certificate that a server shows now from others. Raises UnreachableError."""
+    """Return the SHA-256 fingerprint of the certificate that the server presents. Raises UnreachableError."""
     pid = processes(door).get(pod["metadata"]["uid"])
     try:
         if pid is not None:
-            with _Within(pid, door, "").open() as made:
-                assert isinstance(made, ssl.SSLSocket), "it speaks in plaintext"
-                return sha256(made.getpeercert(binary_form=True) or b"").hexdigest()
+            with _Within(pid, door, "").open() as sock:
+                assert isinstance(sock, ssl.SSLSocket), "it speaks in plaintext"
+                return sha256(sock.getpeercert(binary_form=True) or b"").hexdigest()
     except OSError as error:
         raise UnreachableError(str(error)) from None
     raise UnreachableError(f"{pod['metadata']['name']} runs no {door.word}")
 
 
 class _Within(Connection):
-    """A connection whose socket is made in the network of another process."""
+    """A connection whose socket is created in the network namespace of another process."""
 
     def __init__(self, pid: int, door: Door, password: str) -> None:
         self._network = pid
@@ -135,7 +142,7 @@ class _Within(Connection):
             decode_responses=True,
             encoding_errors="replace",
             socket_timeout=TIMEOUT_S,
-            # Nobody needs to know who asks.
+            # Skip `CLIENT SETINFO`.
             lib_name=None,
             lib_version=None,
         )
@@ -144,15 +151,15 @@ class _Within(Connection):
         return self.open()
 
     def open(self) -> socket.socket:
-        """The bare connection."""
-        made: list[socket.socket] = []
+        """Return a connected socket, without authenticating."""
+        sock: list[socket.socket] = []
         failed: list[OSError] = []
 
         def connect() -> None:
-            # A thread that enters another network namespace can't well go back, so each is used once.
+            # `setns` changes the namespace of the calling thread, so use a throwaway thread.
             try:
                 _enter_network_of(self._network)
-                made.append(self._spoken_to(socket.create_connection((self.host, self.port), timeout=TIMEOUT_S)))
+                sock.append(self._wrap_tls(socket.create_connection((self.host, self.port), timeout=TIMEOUT_S)))
             except OSError as error:
                 failed.append(error)
 
@@ -161,10 +168,13 @@ class _Within(Connection):
         thread.join()
         if failed:
             raise failed[0]
-        return made[0]
+        return sock[0]
 
-    def _spoken_to(self, plain: socket.socket) -> socket.socket:
-        """With TLS where the server has certificates; it is who it is, whatever they say."""
+    def _wrap_tls(self, plain: socket.socket) -> socket.socket:
+        """Wrap the socket in TLS if the server has certificates.
+
+        The PID identifies the server, so skip verification.
+        """
         if not Path(f"/proc/{self._network}/root{CERTIFICATES}").exists():
             return plain
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -173,7 +183,7 @@ class _Within(Connection):
 
 
 def _enter_network_of(pid: int) -> None:
-    """For the thread that calls it, and for good."""
+    """Move the calling thread into the network namespace of `pid`."""
     with Path(f"/proc/{pid}/ns/net").open() as network:
         if ctypes.CDLL(None, use_errno=True).setns(network.fileno(), _CLONE_NEWNET):
             number = ctypes.get_errno()
@@ -181,12 +191,12 @@ def _enter_network_of(pid: int) -> None:
 
 
 def _pod_of(pid: int) -> str:
-    """The uid of the Pod that a process belongs to, by its cgroup; "" for one of no Pod."""
+    """Return the UID of the Pod that owns a process, based on its cgroup, or "" if there is none."""
     try:
-        told = Path(f"/proc/{pid}/cgroup").read_text()
+        cgroup = Path(f"/proc/{pid}/cgroup").read_text()
     except OSError:
         return ""
-    found = re.search(r"/pod([0-9a-f-]{36})/", told)
+    found = re.search(r"/pod([0-9a-f-]{36})/", cgroup)
     return found[1] if found else ""
 
 

@@ -1,8 +1,8 @@
-"""What pulumi tells of its work while it works: the event log (`--event-log`), one JSON object a line.
+"""A parser for Pulumi's event log (`--event-log`), which has one JSON object per line.
 
-A *mark* names a moment of an update in words that are the same in every run, so that a test can ask for it again:
-`start create StatefulSet sessions-s0`, `end create StatefulSet sessions-s0`, `failed …`, `say SlotAssignment sessions:
-…`.
+A *mark* is a string that identifies a point in an update and is the same in every run, so that a test can wait for
+it. Examples: `start create StatefulSet sessions-s0`, `end create StatefulSet sessions-s0`, `failed ...`, and `say
+SlotAssignment sessions: ...` for a diagnostic.
 """
 
 import json
@@ -17,7 +17,7 @@ Event = dict[str, Any]
 
 @dataclass(frozen=True)
 class Mark:
-    """`seconds` since the log was opened by the reader."""
+    """A point in an update. `seconds` is when it was read, relative to the creation of the `EventLog`."""
 
     text: str
     seconds: float
@@ -25,7 +25,7 @@ class Mark:
 
 @dataclass
 class EventLog:
-    """Reads a log that may still be written; each event is seen once, in order, with the time when it was seen."""
+    """An incremental reader for an event log that Pulumi may still be writing."""
 
     path: Path
     opened: float = field(default_factory=time.monotonic)
@@ -34,16 +34,16 @@ class EventLog:
     _position: int = 0
 
     def read(self) -> list[Mark]:
-        """Take in what was written since the last call; returns the new marks."""
+        """Read the complete lines added since the last call, and return the new marks."""
         if not self.path.exists():
             return []
         with self.path.open("rb") as file:
             file.seek(self._position)
             data = file.read()
-        whole = data.rfind(b"\n") + 1
-        self._position += whole
+        complete = data.rfind(b"\n") + 1
+        self._position += complete
         new: list[Mark] = []
-        for line in data[:whole].splitlines():
+        for line in data[:complete].splitlines():
             event: Event = json.loads(line)
             self.events.append(event)
             new += [Mark(text, time.monotonic() - self.opened) for text in marks_of(event)]
@@ -51,40 +51,40 @@ class EventLog:
         return new
 
     def at(self, text: str) -> float:
-        """When a mark was first seen, in seconds since the log was opened."""
+        """Return when a mark was first read, in seconds since the log was opened."""
         return next(mark.seconds for mark in self.marks if mark.text == text)
 
     def operations(self) -> dict[str, str]:
-        """What the update did or would do to each resource: `{"StatefulSet sessions-s0": "create", …}`."""
-        told: dict[str, str] = {}
+        """Return the performed or planned operation per resource, e.g. `{"StatefulSet sessions-s0": "create"}`."""
+        by_resource: dict[str, str] = {}
         for event in self.events:
             metadata = event.get("resourcePreEvent", {}).get("metadata")
             if metadata and metadata["op"] not in ("refresh", "read"):
-                told[label(metadata["urn"])] = metadata["op"]
-        return told
+                by_resource[label(metadata["urn"])] = metadata["op"]
+        return by_resource
 
     def refreshed(self) -> set[str]:
-        """The resources that a refresh found changed or gone."""
+        """Return the resources that a refresh found changed or deleted."""
         ended = [event["resOutputsEvent"]["metadata"] for event in self.events if "resOutputsEvent" in event]
         return {label(metadata["urn"]) for metadata in ended if metadata["op"] in ("update", "delete")}
 
     def diagnostics(self) -> str:
-        """Everything said about resources, without colours."""
+        """Return all diagnostic messages as one string."""
         return "\n".join(event["diagnosticEvent"]["message"] for event in self.events if "diagnosticEvent" in event)
 
 
 def marks_of(event: Event) -> Iterator[str]:
-    """The marks of one event, mostly none or one."""
-    for key, word in (("resourcePreEvent", "start"), ("resOutputsEvent", "end"), ("resOpFailedEvent", "failed")):
+    """Yield the marks of one event, usually none or one."""
+    for key, phase in (("resourcePreEvent", "start"), ("resOutputsEvent", "end"), ("resOpFailedEvent", "failed")):
         if key in event:
             metadata = event[key]["metadata"]
-            yield f"{word} {metadata['op']} {label(metadata['urn'])}"
-    said = event.get("diagnosticEvent")
-    if said and said.get("urn"):
-        yield f"say {label(said['urn'])}: {said['message'].strip()}"
+            yield f"{phase} {metadata['op']} {label(metadata['urn'])}"
+    diagnostic = event.get("diagnosticEvent")
+    if diagnostic and diagnostic.get("urn"):
+        yield f"say {label(diagnostic['urn'])}: {diagnostic['message'].strip()}"
 
 
 def label(urn: str) -> str:
-    """`StatefulSet sessions-s0` from a URN."""
+    """Shorten a URN to its type and name, e.g. `StatefulSet sessions-s0`."""
     kind, name = urn.split("::")[-2:]
     return f"{kind.split('$')[-1].split(':')[-1]} {name}"

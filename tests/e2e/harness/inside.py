@@ -1,4 +1,4 @@
-"""The processes in Pods of the local cluster, seen from the machine that runs it: to be killed, frozen and weighed."""
+"""Access from the host to processes in Pods of the local cluster, to kill, suspend or measure them."""
 
 import os
 import signal
@@ -13,22 +13,22 @@ SERVER, AGENT = "valkey-server", "agent.pyz"
 
 @dataclass(frozen=True)
 class Process:
-    """One process of a Pod; `word` is what its command line was found by."""
+    """A process in a Pod. `word` is the command-line substring that identifies it."""
 
     pid: int
     pod: str
     word: str
 
     def kill(self) -> None:
-        """End it as by SIGKILL; one that is gone is no error."""
+        """Send SIGKILL. Does nothing if the process has exited."""
         self._signal(signal.SIGKILL)
 
     def freeze(self) -> None:
-        """Stop it in its tracks; `thaw` lets it go on."""
+        """Suspend the process with SIGSTOP."""
         self._signal(signal.SIGSTOP)
 
     def thaw(self) -> None:
-        """Let it go on."""
+        """Resume the process with SIGCONT."""
         self._signal(signal.SIGCONT)
 
     @property
@@ -37,44 +37,44 @@ class Process:
 
     @property
     def cpu_s(self) -> float:
-        """CPU time that it has used, in seconds."""
+        """The user and system CPU time used so far, in seconds."""
         fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
     @property
     def memory_bytes(self) -> int:
-        """Its memory that isn't shared with others, and its part of what is (proportional set size)."""
+        """The proportional set size (PSS), in bytes."""
         lines = Path(f"/proc/{self.pid}/smaps_rollup").read_text().splitlines()
         return next(int(line.split()[1]) for line in lines if line.startswith("Pss:")) * 1024
 
     def _signal(self, number: int) -> None:
-        # A number may have been given to another process meanwhile.
+        # The PID may have been reused by another process.
         if self.alive:
             with suppress(ProcessLookupError):
                 os.kill(self.pid, number)
 
 
 def find(namespace: str, word: str, pods: str = "") -> dict[str, Process]:
-    """The processes whose command line holds `word`, by Pod; only of Pods that begin with `pods`.
+    """Return the processes whose command line contains `word`, by Pod name. `pods` filters by name prefix.
 
-    Whose they are is seen by their network, which the containers of a Pod share: a server writes its title over its
-    environment, and the agent beside it keeps its own.
+    Valkey overwrites its environment with its process title. So the Pod name comes from the environment of the agent
+    that shares the process's network namespace.
     """
     names: dict[str, str] = {}
-    for pid in _with_word(AGENT):
-        told = _environment(pid)
-        if told.get("POD_NAMESPACE") == namespace:
-            names[_network(pid)] = told["POD_NAME"]
-    found = ((pid, names.get(_network(pid), "")) for pid in _with_word(word))
+    for pid in _matching_pids(AGENT):
+        variables = _environment(pid)
+        if variables.get("POD_NAMESPACE") == namespace:
+            names[_network(pid)] = variables["POD_NAME"]
+    found = ((pid, names.get(_network(pid), "")) for pid in _matching_pids(word))
     return {pod: Process(pid, pod, word) for pid, pod in found if pod and pod.startswith(pods)}
 
 
 def one(namespace: str, pod: str, word: str) -> Process:
-    """The one of a Pod. Raises KeyError where there is none."""
+    """Return the matching process of one Pod. Raises KeyError if there is none."""
     return find(namespace, word, pod)[pod]
 
 
-def _with_word(word: str) -> list[int]:
+def _matching_pids(word: str) -> list[int]:
     return [pid for pid in all_processes() if word in command_line(pid)]
 
 

@@ -1,4 +1,4 @@
-"""A small client of the API server: JSON in, JSON out, and commands in Pods."""
+"""A minimal JSON client for the Kubernetes API, with `kubectl exec` and a polling helper."""
 
 import json
 import subprocess
@@ -36,11 +36,11 @@ GROUPS = {
     "rolebindings": "/apis/rbac.authorization.k8s.io/v1",
     "roles": "/apis/rbac.authorization.k8s.io/v1",
 }
-"""Namespaced kinds, by their plural, that an instance or Kubernetes itself makes in its namespace."""
+"""The API path prefix for each namespaced resource type that the tests use."""
 
 
 class KubeError(Exception):
-    """The API server said no; `status` is its HTTP status."""
+    """An error response from the API server. `status` is the HTTP status code."""
 
     def __init__(self, status: int, message: str) -> None:
         super().__init__(f"{status}: {message}")
@@ -49,7 +49,7 @@ class KubeError(Exception):
 
 @dataclass(frozen=True)
 class Executed:
-    """What a command in a Pod did."""
+    """The exit code, stdout and stderr of a kubectl command."""
 
     code: int
     out: str
@@ -57,7 +57,7 @@ class Executed:
 
 
 class Kube:
-    """One connection pool to the API server of the local cluster, as its administrator."""
+    """An administrator's connection pool to the API server of the local cluster."""
 
     def __init__(self) -> None:
         self.kubeconfig = environment()["KUBECONFIG"]
@@ -75,14 +75,14 @@ class Kube:
     def request(
         self, method: str, path: str, body: object = None, content_type: str = "application/json", **query: object
     ) -> Object:
-        """One request; raises KubeError for an answer that is no success."""
-        answer = self._ask(method, path, body, content_type, query)
-        if answer.status >= 300:
-            raise KubeError(answer.status, answer.data.decode(errors="replace")[:2000])
-        return json.loads(answer.data)
+        """Send a request and return the decoded body. Raises KubeError on a status of 300 or above."""
+        response = self._ask(method, path, body, content_type, query)
+        if response.status >= 300:
+            raise KubeError(response.status, response.data.decode(errors="replace")[:2000])
+        return json.loads(response.data)
 
     def text(self, path: str, **query: object) -> str:
-        """What a path that is no JSON holds, such as a log; on an error what the API server says about it."""
+        """Return the body of a non-JSON path such as a log, or the API server's error message."""
         return self._ask("GET", path, None, "application/json", query).data.decode(errors="replace")
 
     def _ask(
@@ -99,7 +99,7 @@ class Kube:
         )
 
     def get(self, kind: str, namespace: str, name: str) -> Object | None:
-        """The object, or None when there is none of that name."""
+        """Return the object, or None if it does not exist."""
         try:
             return self.request("GET", self.path(kind, namespace, name))
         except KubeError as error:
@@ -108,7 +108,7 @@ class Kube:
             raise
 
     def items(self, kind: str, namespace: str, selector: str = "") -> list[Object]:
-        """All objects of a kind in a namespace; none when the namespace does not exist."""
+        """List the objects of a kind in a namespace. The list is empty if the namespace does not exist."""
         query = {"labelSelector": selector} if selector else {}
         return self.request("GET", self.path(kind, namespace), **query)["items"]
 
@@ -116,11 +116,11 @@ class Kube:
         return self.request("POST", self.path(kind, namespace), body)
 
     def patch(self, kind: str, namespace: str, name: str, body: Mapping[str, Any]) -> Object:
-        """A JSON merge patch."""
+        """Apply a JSON merge patch."""
         return self.request("PATCH", self.path(kind, namespace, name), body, "application/merge-patch+json")
 
     def delete(self, kind: str, namespace: str, name: str, *, grace_s: int | None = None, orphan: bool = False) -> None:
-        """Delete; an object that is gone already is no error. `orphan`: what it owns stays."""
+        """Delete an object, ignoring 404. With `orphan`, its dependents are kept."""
         options: Object = {} if grace_s is None else {"gracePeriodSeconds": grace_s}
         if orphan:
             options["propagationPolicy"] = "Orphan"
@@ -131,7 +131,7 @@ class Kube:
                 raise
 
     def evict(self, namespace: str, pod: str) -> None:
-        """Ask for a Pod to go, as a drain of its node does: a disruption budget may refuse."""
+        """Evict a Pod as a node drain does. Raises KubeError if a PodDisruptionBudget forbids it."""
         body = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod, "namespace": namespace}}
         self.request("POST", f"{self.path('pods', namespace, pod)}/eviction", body)
 
@@ -147,7 +147,7 @@ class Kube:
         return self.request("POST", "/api/v1/namespaces", {"metadata": {"name": name, "labels": labels}})
 
     def delete_namespace(self, name: str) -> None:
-        """Ask for its deletion; it and all in it go in the background."""
+        """Request the deletion of a namespace without waiting for it. Idempotent."""
         try:
             self.request("DELETE", f"/api/v1/namespaces/{name}")
         except KubeError as error:
@@ -164,58 +164,61 @@ class Kube:
         stdin: str | None = None,
         timeout_s: float = 30,
     ) -> Executed:
-        """Run a command in a container, as `kubectl exec` does. A failing command is no error here."""
+        """Run a command in a container with `kubectl exec`. A nonzero exit code is returned, not raised."""
         interactive = ["-i"] if stdin is not None else []
         arguments = ["exec", *interactive, "-n", namespace, pod, "-c", container, "--", *command]
         return _kubectl(arguments, stdin=stdin, timeout_s=timeout_s)
 
     def execute_again(self, namespace: str, pod: str, command: Sequence[str], **more: Any) -> Executed:
-        """As `execute`, for a command that always says something and may be run again.
+        """Run a command as `execute` does, and retry once if it succeeds without output.
 
-        Under load kubectl has been seen to end well without a word of what a command said.
+        Under load, kubectl sometimes exits with 0 and loses the output. The command must be idempotent and always
+        print something.
         """
-        done = self.execute(namespace, pod, command, **more)
-        return done if done.out or done.code else self.execute(namespace, pod, command, **more)
+        result = self.execute(namespace, pod, command, **more)
+        return result if result.out or result.code else self.execute(namespace, pod, command, **more)
 
     def by_hand(self, namespace: str, *arguments: str) -> None:
-        """Run kubectl as a person does: what it writes is then its own, which a request of this client's is not.
+        """Run kubectl, so that the changed fields belong to kubectl's field manager, as after a manual edit.
 
-        AssertionError where it fails.
+        Raises AssertionError if kubectl fails.
         """
-        done = _kubectl(["-n", namespace, *arguments])
-        assert done.code == 0, f"kubectl {' '.join(arguments)}: {done.err}"
+        result = _kubectl(["-n", namespace, *arguments])
+        assert result.code == 0, f"kubectl {' '.join(arguments)}: {result.err}"
 
     def snapshot(self, namespace: str) -> dict[str, Object]:
-        """Every object of the namespace: equal snapshots mean that nobody wrote anything.
+        """Return the objects in a namespace by `kind/name`, for checking that nothing was modified.
 
-        Left out is what controllers and kubelets write by themselves all the time.
+        Omits what Kubernetes updates continually: status, Events, Endpoints and EndpointSlices.
         """
         kinds = [kind for kind in GROUPS if kind not in ("events", "endpoints", "endpointslices")]
         return {
             f"{kind}/{item['metadata']['name']}": _without_status(item)
             for kind in kinds
             for item in self.items(kind, namespace)
-            # Controllers put these into every new namespace, a moment later.
+            # Controllers create these asynchronously in every new namespace.
             if (kind, item["metadata"]["name"])
             not in (("configmaps", "kube-root-ca.crt"), ("serviceaccounts", "default"))
         }
 
     @staticmethod
     def path(kind: str, namespace: str, name: str = "") -> str:
-        """The path of a kind's collection, or of one object."""
+        """Return the API path of a collection, or of one object if `name` is given."""
         collection = f"{GROUPS[kind]}/namespaces/{quote(namespace)}/{kind}"
         return f"{collection}/{quote(name)}" if name else collection
 
 
 def _without_status(item: Object) -> Object:
-    """An object without its status, and without what says that this was written."""
+    """Return an object without its status and the metadata that a status update changes."""
     metadata = {key: value for key, value in item["metadata"].items() if key != "resourceVersion"}
-    metadata["managedFields"] = [one for one in metadata.get("managedFields", []) if one.get("subresource") != "status"]
+    metadata["managedFields"] = [
+        entry for entry in metadata.get("managedFields", []) if entry.get("subresource") != "status"
+    ]
     return {**{key: value for key, value in item.items() if key != "status"}, "metadata": metadata}
 
 
 def _kubectl(arguments: Sequence[str], *, stdin: str | None = None, timeout_s: float = 30) -> Executed:
-    done = subprocess.run(
+    result = subprocess.run(
         ["kubectl", *arguments],
         env=environment(),
         input=stdin,
@@ -224,15 +227,15 @@ def _kubectl(arguments: Sequence[str], *, stdin: str | None = None, timeout_s: f
         check=False,
         timeout=timeout_s,
     )
-    return Executed(done.returncode, done.stdout, done.stderr)
+    return Executed(result.returncode, result.stdout, result.stderr)
 
 
 def eventually(what: str, ask: Callable[[], T | None], *, timeout_s: float, pause_s: float = 0.3) -> T:
-    """Ask until the answer is neither None nor False, and return it; AssertionError when the time is up."""
+    """Poll `ask` until it returns neither None nor False, and return that value. Raises AssertionError on timeout."""
     deadline = time.monotonic() + timeout_s
     while True:
-        answer = ask()
-        if answer is not None and answer is not False:
-            return answer
+        response = ask()
+        if response is not None and response is not False:
+            return response
         assert time.monotonic() < deadline, f"not within {timeout_s:.0f} s: {what}"
         time.sleep(pause_s)

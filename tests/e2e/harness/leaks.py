@@ -1,4 +1,4 @@
-"""Looks for secrets where none may be."""
+"""A search for leaked secrets in Pulumi output and state, Kubernetes objects, logs and process listings."""
 
 import base64
 import json
@@ -12,14 +12,14 @@ _PROCESSES = "for f in /proc/[0-9]*/cmdline /proc/[0-9]*/environ; do tr '\\0' ' 
 
 
 def secret_of(kube: Kube, namespace: str, name: str, key: str) -> str:
-    """The text in a Secret."""
+    """Return the decoded value of one key of a Secret."""
     secret = kube.get("secrets", namespace, name)
     assert secret is not None, f"no Secret {name}"
     return base64.b64decode(secret["data"][key]).decode()
 
 
 def spellings(secret: str) -> list[str]:
-    """Ways in which a careless program writes a secret, and in which a place that is looked at spells it."""
+    """Return the forms in which a secret could appear: plain, base64, URL-quoted, and escaped for Python or JSON."""
     return [
         secret,
         base64.b64encode(secret.encode()).decode(),
@@ -31,21 +31,21 @@ def spellings(secret: str) -> list[str]:
 
 
 def leaks(kube: Kube, stack: Stack, namespace: str, secrets: Iterable[str]) -> list[str]:
-    """The places outside Secrets where one of `secrets` is readable."""
+    """Return the locations, other than Secret data, in which any of `secrets` is readable."""
     wanted = [text for secret in secrets for text in spellings(secret)]
-    places = list(_places(kube, stack, namespace))
-    assert len(places) > 10, "hardly any place was looked at"
-    return [where for where, text in places if any(secret in text for secret in wanted)]
+    locations = list(_locations(kube, stack, namespace))
+    assert len(locations) > 10, "hardly any place was looked at"
+    return [where for where, text in locations if any(secret in text for secret in wanted)]
 
 
-def _places(kube: Kube, stack: Stack, namespace: str) -> Iterator[tuple[str, str]]:
+def _locations(kube: Kube, stack: Stack, namespace: str) -> Iterator[tuple[str, str]]:
     yield "stack export", stack.run("stack", "export").output
     yield "stack output", stack.run("stack", "output", "--json", "--show-secrets").output
     for result in stack.results:
         yield f"output of {result.arguments}", result.output
         if result.log.path.exists():
             yield f"events of {result.arguments}", result.log.path.read_text()
-    # State, its backups and the history of updates.
+    # The backend holds the state, its backups and the update history.
     for path in stack.backend.rglob("*"):
         if path.is_file():
             yield f"backend {path.relative_to(stack.backend)}", path.read_text(errors="replace")
@@ -54,12 +54,14 @@ def _places(kube: Kube, stack: Stack, namespace: str) -> Iterator[tuple[str, str
     for kind in GROUPS:
         for item in kube.items(kind, namespace):
             name = item["metadata"]["name"]
-            # A Secret's bytes are where they belong; its annotations are readable to more people.
+            # A Secret's data is supposed to hold the value, but its metadata is more widely visible.
             shown = item["metadata"] if kind == "secrets" else item
             yield f"{kind} {name}", str(shown)
             if kind == "pods":
-                beside = [one for one in item["spec"].get("initContainers", []) if one.get("restartPolicy") == "Always"]
-                for container in [*beside, *item["spec"]["containers"]]:
+                sidecars = [
+                    entry for entry in item["spec"].get("initContainers", []) if entry.get("restartPolicy") == "Always"
+                ]
+                for container in [*sidecars, *item["spec"]["containers"]]:
                     where = container["name"]
                     done = kube.execute_again(namespace, name, ["sh", "-c", _PROCESSES], container=where)
                     assert "PATH=" in done.out, f"{name}/{where}: its processes were not readable: {done.err}"

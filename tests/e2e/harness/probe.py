@@ -1,7 +1,6 @@
-"""Asks every Valkey node what it is and knows, and judges whether the instance is Ready, by means of the tests' own.
+"""An independent health check for Valkey clusters, based on the state that each node reports.
 
-It reaches nodes from inside their Pods' networks and shares no code with the product, so that no error there can hide
-here.
+It connects through `direct` and shares no code with the product, so that a product bug cannot mask itself.
 """
 
 import re
@@ -16,18 +15,18 @@ from tests.e2e.harness.kube import Kube, Object, eventually
 
 SLOTS = 16384
 PORT = 6379
-# Reads the password where the server's start script leaves it, so that it is in no argument list.
+# Read the password from the file that the start script writes, to keep it out of argument lists.
 _LOGIN = r"""
 password=$(cat /run/valkey/password; printf x)
 password=${password%x}
 export REDISCLI_AUTH="$password" VALKEYCLI_AUTH="$password"
 """
-_QUESTIONS = ("CLUSTER MYID", "CLUSTER INFO", "CLUSTER NODES", "INFO replication", "INFO server", "INFO memory")
+_QUERIES = ("CLUSTER MYID", "CLUSTER INFO", "CLUSTER NODES", "INFO replication", "INFO server", "INFO memory")
 
 
 @dataclass(frozen=True)
 class Line:
-    """One line of CLUSTER NODES: how one node sees another. `slots` are single numbers, `open_slots` as on the wire."""
+    """One line of `CLUSTER NODES`. `slots` has ranges expanded; `open_slots` holds the raw migration entries."""
 
     node_id: str
     ip: str
@@ -41,7 +40,7 @@ class Line:
 
 @dataclass(frozen=True)
 class Node:
-    """One Pod's node: its Pod, and all that it says."""
+    """A node's Pod and its replies to `CLUSTER INFO`, `INFO` and `CLUSTER NODES` (`view`, by node ID)."""
 
     pod: str
     ip: str
@@ -59,16 +58,16 @@ class Node:
 
     @property
     def slots(self) -> frozenset[int]:
-        """What the node says that it owns itself."""
+        """The slots that the node reports as its own."""
         return self.view[self.node_id].slots
 
 
 class SilentError(Exception):
-    """A Pod's node gave no answer."""
+    """A server or Sentinel that could not be queried."""
 
 
 def ask(kube: Kube, namespace: str, instance: str) -> dict[str, Node]:
-    """What the node of every Pod of the instance says, by Pod name. Raises SilentError when one does not answer."""
+    """Query every node of the instance, and return them by Pod name. Raises SilentError if one does not respond."""
     found: dict[str, Node] = {}
     for node in _ask(kube, namespace, instance):
         if isinstance(node, SilentError):
@@ -78,12 +77,12 @@ def ask(kube: Kube, namespace: str, instance: str) -> dict[str, Node]:
 
 
 def ask_those_that_answer(kube: Kube, namespace: str, instance: str) -> dict[str, Node]:
-    """As `ask`, of the nodes that answer: some Pods run none."""
+    """Query the nodes as `ask` does, but omit those that do not respond."""
     return {node.pod: node for node in _ask(kube, namespace, instance) if isinstance(node, Node)}
 
 
 def command(kube: Kube, namespace: str, pod: str, text: str, door: direct.Door = direct.SERVER) -> str:
-    """Give a server a command by hand; AssertionError when it answers with an error, or not."""
+    """Send a command to a server and return the reply. Raises AssertionError on an error reply or no reply."""
     found = kube.get("pods", namespace, pod)
     assert found is not None, f"there is no Pod {pod}"
     try:
@@ -94,11 +93,11 @@ def command(kube: Kube, namespace: str, pod: str, text: str, door: direct.Door =
 
 
 def cli(kube: Kube, namespace: str, pod: str, arguments: str, *, timeout_s: int) -> str:
-    """Run `valkey-cli` in a Pod, for what is of the tool itself; AssertionError when it fails."""
+    """Run `valkey-cli` in a Pod, for features that only the CLI has. Raises AssertionError if it fails."""
     script = _LOGIN + f"timeout {timeout_s} valkey-cli -e {arguments}"
-    done = kube.execute(namespace, pod, ["sh", "-c", script], timeout_s=timeout_s + 20)
-    assert done.code == 0, f"{pod}: {arguments}: {done.out}{done.err}"
-    return done.out
+    result = kube.execute(namespace, pod, ["sh", "-c", script], timeout_s=timeout_s + 20)
+    assert result.code == 0, f"{pod}: {arguments}: {result.out}{result.err}"
+    return result.out
 
 
 def _ask(kube: Kube, namespace: str, instance: str) -> list[Node | SilentError]:
@@ -113,12 +112,12 @@ def _ask(kube: Kube, namespace: str, instance: str) -> list[Node | SilentError]:
         name, ip = pod["metadata"]["name"], pod["status"].get("podIP")
         try:
             with direct.talk(pod, at=at) as server:
-                my_id, cluster, view, *infos = [server.ask(*question.split()) for question in _QUESTIONS]
+                my_id, cluster, view, *infos = [server.ask(*query.split()) for query in _QUERIES]
         except (direct.UnreachableError, direct.RefusedError) as error:
             return SilentError(f"{name}: {error}")
         if not ip:
             return SilentError(f"{name} had no address yet")
-        replication, about, memory = map(parse_info, infos)
+        replication, server_info, memory = map(parse_info, infos)
         return Node(
             pod=name,
             ip=ip,
@@ -126,7 +125,7 @@ def _ask(kube: Kube, namespace: str, instance: str) -> list[Node | SilentError]:
             node_id=my_id.strip(),
             cluster=parse_info(cluster),
             replication=replication,
-            server=about,
+            server=server_info,
             memory=memory,
             view={line.node_id: line for line in map(parse_line, filter(str.strip, view.splitlines()))},
         )
@@ -138,33 +137,34 @@ def _ask(kube: Kube, namespace: str, instance: str) -> list[Node | SilentError]:
 def faults(
     nodes: Mapping[str, Node], instance: str, shards: int, replicas: int, *, any_shard: bool = False
 ) -> list[str]:
-    """Everything that is not as a Ready instance has it, in words; empty for a Ready one.
+    """Return a description of each deviation from a Ready cluster, or an empty list.
 
-    `any_shard`: the names of Pods say nothing about who replicates whom, as in a cluster that was made by hand.
+    With `any_shard`, replication need not follow the shard numbers in the Pod names, as in a manually formed
+    cluster.
     """
-    declared = {f"{instance}-s{shard}-{ordinal}" for shard in range(shards) for ordinal in range(replicas + 1)}
-    wrong = [f"no Pod {name}" for name in sorted(declared - set(nodes))]
-    wrong += [f"{name} is not declared" for name in sorted(set(nodes) - declared)]
+    desired = {f"{instance}-s{shard}-{ordinal}" for shard in range(shards) for ordinal in range(replicas + 1)}
+    problems = [f"no Pod {name}" for name in sorted(desired - set(nodes))]
+    problems += [f"{name} is not declared" for name in sorted(set(nodes) - desired)]
     ids = {node.node_id: node for node in nodes.values()}
     for node in nodes.values():
-        wrong += [f"{node.pod}: {text}" for text in _faults_of_view(node, ids)]
-        wrong += [f"{node.pod}: {text}" for text in _faults_of_role(node, ids, any_shard=any_shard)]
-    wrong += _faults_of_slots(nodes, shards, replicas, any_shard=any_shard)
-    return wrong
+        problems += [f"{node.pod}: {text}" for text in _faults_of_view(node, ids)]
+        problems += [f"{node.pod}: {text}" for text in _faults_of_role(node, ids, any_shard=any_shard)]
+    problems += _faults_of_slots(nodes, shards, replicas, any_shard=any_shard)
+    return problems
 
 
 def assert_ready(kube: Kube, namespace: str, instance: str, shards: int = 3, replicas: int = 1) -> dict[str, Node]:
-    """The instance is Ready now, not soon: `up` returns only then. Returns what the nodes say."""
+    """Assert that the cluster is Ready without waiting, as it must be after `pulumi up`. Return its nodes."""
     nodes = ask(kube, namespace, instance)
-    wrong = faults(nodes, instance, shards, replicas)
-    assert not wrong, "\n".join([f"{instance} is not Ready:", *wrong])
+    problems = faults(nodes, instance, shards, replicas)
+    assert not problems, "\n".join([f"{instance} is not Ready:", *problems])
     return nodes
 
 
 def eventually_ready(
     kube: Kube, namespace: str, instance: str, shards: int = 3, replicas: int = 1, *, timeout_s: float
 ) -> dict[str, Node]:
-    """What the nodes say, once the instance is Ready without anybody's help."""
+    """Wait until the cluster is Ready, and return its nodes by Pod name."""
 
     def ready() -> dict[str, Node] | None:
         try:
@@ -177,7 +177,7 @@ def eventually_ready(
 
 
 def layout(nodes: Mapping[str, Node]) -> dict[int, frozenset[int]]:
-    """Slots by shard number, as the primaries themselves say."""
+    """Return the slots that each primary reports as its own, by shard number."""
     return {node.shard: node.slots for node in nodes.values() if node.is_primary}
 
 
@@ -190,76 +190,78 @@ def replica_of(nodes: Mapping[str, Node], shard: int) -> Node:
 
 
 def _faults_of_view(node: Node, ids: Mapping[str, Node]) -> list[str]:
-    wrong: list[str] = []
+    problems: list[str] = []
     expected = {
         "cluster_state": "ok",
         "cluster_slots_assigned": str(SLOTS),
         "cluster_slots_ok": str(SLOTS),
         "cluster_known_nodes": str(len(ids)),
     }
-    wrong += [f"{key}:{node.cluster.get(key)}" for key, value in expected.items() if node.cluster.get(key) != value]
-    wrong += [f"does not know {ids[missing].pod}" for missing in set(ids) - set(node.view)]
-    wrong += [f"knows a stranger {other}" for other in set(node.view) - set(ids)]
+    problems += [f"{key}:{node.cluster.get(key)}" for key, value in expected.items() if node.cluster.get(key) != value]
+    problems += [f"does not know {ids[missing].pod}" for missing in set(ids) - set(node.view)]
+    problems += [f"knows a stranger {other}" for other in set(node.view) - set(ids)]
     for line in node.view.values():
         other = ids.get(line.node_id)
         bad = line.flags & {"fail", "fail?", "handshake", "noaddr", "nofailover"}
         if bad or not line.linked:
-            wrong.append(f"sees {other.pod if other else line.node_id} as {sorted(line.flags)}, linked={line.linked}")
+            problems.append(
+                f"sees {other.pod if other else line.node_id} as {sorted(line.flags)}, linked={line.linked}"
+            )
         if other and line.ip != other.ip:
-            wrong.append(f"knows {other.pod} at {line.ip}, which is at {other.ip}")
+            problems.append(f"knows {other.pod} at {line.ip}, which is at {other.ip}")
         if other and line.slots != ids[line.node_id].slots:
-            wrong.append(f"sees other slots of {other.pod} than that itself")
-        wrong += [f"open slot {slot}" for slot in line.open_slots]
-    return wrong
+            problems.append(f"sees other slots of {other.pod} than that itself")
+        problems += [f"open slot {slot}" for slot in line.open_slots]
+    return problems
 
 
 def _faults_of_role(node: Node, ids: Mapping[str, Node], *, any_shard: bool) -> list[str]:
     if node.is_primary:
         return []
-    said = node.view[node.node_id].primary_id
-    primary = ids.get(said or "")
-    wrong: list[str] = []
+    primary_id = node.view[node.node_id].primary_id
+    primary = ids.get(primary_id or "")
+    problems: list[str] = []
     if primary is None or not primary.is_primary or (primary.shard != node.shard and not any_shard):
-        wrong.append(f"replicates {primary.pod if primary else said}")
+        problems.append(f"replicates {primary.pod if primary else primary_id}")
     elif node.replication.get("master_link_status") != "up":
-        wrong.append(f"master_link_status:{node.replication.get('master_link_status')}")
+        problems.append(f"master_link_status:{node.replication.get('master_link_status')}")
     if node.replication.get("master_sync_in_progress") != "0":
-        wrong.append("a sync is in progress")
-    return wrong
+        problems.append("a sync is in progress")
+    return problems
 
 
 def _faults_of_slots(nodes: Mapping[str, Node], shards: int, replicas: int, *, any_shard: bool) -> list[str]:
-    wrong: list[str] = []
+    problems: list[str] = []
     primaries = [node for node in nodes.values() if node.is_primary]
     for shard, count in Counter(node.shard for node in primaries).items():
         if count != 1 and not any_shard:
-            wrong.append(f"shard {shard} has {count} primaries")
+            problems.append(f"shard {shard} has {count} primaries")
     if len(primaries) != shards:
-        wrong.append(f"{len(primaries)} primaries for {shards} shards")
+        problems.append(f"{len(primaries)} primaries for {shards} shards")
     for node in primaries:
         attached = int(node.replication.get("connected_slaves", "0"))
         if attached != replicas:
-            wrong.append(f"{node.pod}: connected_slaves:{attached}")
+            problems.append(f"{node.pod}: connected_slaves:{attached}")
     owners = Counter(slot for node in primaries for slot in node.slots)
     if len(owners) != SLOTS or max(owners.values(), default=0) > 1:
-        wrong.append(f"{len(owners)} slots are owned, the most owned one by {max(owners.values(), default=0)}")
-    return wrong
+        problems.append(f"{len(owners)} slots are owned, the most owned one by {max(owners.values(), default=0)}")
+    return problems
 
 
 def spread(nodes: Mapping[str, Node]) -> list[int]:
-    """Numbers of slots, smallest first."""
+    """Return the slot count of each shard, in ascending order."""
     return sorted(len(slots) for slots in layout(nodes).values())
 
 
 def parse_line(text: str) -> Line:
-    """One line of CLUSTER NODES."""
+    """Parse one line of `CLUSTER NODES`."""
     node_id, address, flags, primary, _ping, _pong, _epoch, link, *slots = text.split()
     endpoint, _, extras = address.partition(",")
-    taken: set[int] = set()
+    owned: set[int] = set()
     for entry in slots:
         if not entry.startswith("["):
             first, _, last = entry.partition("-")
-            taken |= set(range(int(first), int(last or first) + 1))
+            owned |= set(range(int(first), int(last or first) + 1))
     return Line(
         node_id=node_id,
         ip=endpoint.rsplit(":", 1)[0],
@@ -267,11 +269,11 @@ def parse_line(text: str) -> Line:
         flags=frozenset(flags.split(",")),
         primary_id=None if primary == "-" else primary,
         linked=link == "connected",
-        slots=frozenset(taken),
+        slots=frozenset(owned),
         open_slots=tuple(entry for entry in slots if entry.startswith("[")),
     )
 
 
 def parse_info(text: str) -> dict[str, str]:
-    """INFO and CLUSTER INFO: `key:value` lines."""
+    """Parse the `key:value` lines of `INFO` or `CLUSTER INFO`."""
     return dict(line.strip().split(":", 1) for line in text.splitlines() if ":" in line and not line.startswith("#"))

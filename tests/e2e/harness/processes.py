@@ -1,4 +1,4 @@
-"""Processes of this machine, read from /proc."""
+"""Information about the host's processes, read from /proc."""
 
 from pathlib import Path
 
@@ -8,7 +8,7 @@ def all_processes() -> list[int]:
 
 
 def descendants(pid: int) -> list[int]:
-    """Processes below `pid`, nearest first."""
+    """Return the PIDs of all descendants of `pid`, in breadth-first order."""
     children: dict[int, list[int]] = {}
     for other in all_processes():
         children.setdefault(stat_of(other)[0], []).append(other)
@@ -22,7 +22,7 @@ def descendants(pid: int) -> list[int]:
 
 
 def session_of(pid: int) -> int:
-    """The session of a process; -1 when it is gone."""
+    """Return the session ID of a process, or -1 if it has exited."""
     return stat_of(pid)[1]
 
 
@@ -34,7 +34,7 @@ def command_line(pid: int) -> str:
 
 
 def stat_of(pid: int) -> tuple[int, int]:
-    """Parent and session, from /proc/<pid>/stat, whose second field may hold spaces and parentheses."""
+    """Return the parent PID and session ID, or (-1, -1). The command name in `stat` may contain parentheses."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:

@@ -1,7 +1,7 @@
-"""A project laid out for one test, and real pulumi on it.
+"""Temporary Pulumi projects and stacks, and control of the pulumi processes that run on them.
 
-The checkout's program runs from a folder of the test's own: pulumi writes stack configs and needs a writable project,
-and tests must not write into the checkout.
+Each test runs the program from its own directory, because Pulumi writes stack config files into the project and
+tests must not modify the checkout.
 """
 
 import atexit
@@ -30,27 +30,27 @@ from tests.e2e.harness.processes import all_processes, command_line, descendants
 UP_TIMEOUT_S = 180.0
 CONTEXT = "valkey-local"
 PROVIDER = "pulumi.dynamic"
-"""What the command line of the process that runs our dynamic providers contains."""
+"""A substring of the command line of the process that hosts the dynamic providers."""
 
 
 @cache
 def sources() -> Path:
-    """A copy of the checkout's program: what is tested stays the same while somebody edits the checkout."""
+    """Copy the program once per test process, so that edits to the checkout do not affect a running test."""
     folder = Path(tempfile.mkdtemp(prefix="valkey-e2e-"))
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
     for name in ("components", "valkeyctl"):
         shutil.copytree(CHECKOUT / name, folder / name, ignore=shutil.ignore_patterns("__pycache__"))
     for name in ("Pulumi.yaml", "settings.py", "__main__.py"):
         shutil.copy(CHECKOUT / name, folder)
-    # Once here instead of in every run, where Python may not write bytecode.
+    # Compile once here, because the pulumi runs may not be allowed to write bytecode.
     assert compileall.compile_dir(folder, quiet=2)
     return folder
 
 
 def lay_out(folder: Path, main: str | None = None) -> Path:
-    """Make `folder` a project: the checkout's program, or another one with the source `main`.
+    """Create a Pulumi project in `folder`, with the checkout's program or with `main` as its `__main__.py`.
 
-    Packages are linked, what pulumi may write is copied.
+    The checkout's packages are symlinked. Files that Pulumi may modify are copied.
     """
     (folder / "stacks").mkdir(parents=True)
     if main is None:
@@ -68,7 +68,7 @@ def lay_out(folder: Path, main: str | None = None) -> Path:
 
 @dataclass(frozen=True)
 class Result:
-    """How a pulumi command ended. `output` is what a person saw on both streams; `log` its events."""
+    """The outcome of a pulumi command. `output` combines stdout and stderr, and `log` holds the engine events."""
 
     arguments: tuple[str, ...]
     code: int
@@ -77,16 +77,16 @@ class Result:
     log: EventLog
 
     def changes(self) -> dict[str, str]:
-        """Operations on resources other than `same`."""
+        """Return the operation per resource, omitting `same`."""
         return {name: op for name, op in self.log.operations().items() if op != "same"}
 
 
 class PulumiError(AssertionError):
-    """A pulumi command ended otherwise than the test expects; the message holds all that it said."""
+    """An unexpected outcome of a pulumi command. The message includes the command's output."""
 
 
 class Running:
-    """A pulumi command that is still at work."""
+    """A pulumi command that runs in the background, in its own session."""
 
     def __init__(self, command: Sequence[str], folder: Path, env: Mapping[str, str], scratch: Path) -> None:
         self.arguments = tuple(command[1:])
@@ -95,7 +95,7 @@ class Running:
         self._started = time.monotonic()
         with self._file.open("wb") as out:
             self.process = subprocess.Popen(
-                [*command, "--event-log", str(self.log.path)] if _tells_events(command) else list(command),
+                [*command, "--event-log", str(self.log.path)] if _supports_event_log(command) else list(command),
                 cwd=folder,
                 env=dict(env),
                 stdin=subprocess.DEVNULL,
@@ -105,26 +105,32 @@ class Running:
             )
 
     def until(self, wanted: Callable[[str], bool], *, timeout_s: float = 120) -> str:
-        """Wait for the first mark that `wanted` accepts and return it; PulumiError if the command ends before."""
+        """Wait for a mark (see `events`) that `wanted` accepts, and return it.
+
+        Raises PulumiError on exit or timeout.
+        """
         deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
-            over = self.process.poll() is not None
+            exited = self.process.poll() is not None
             for mark in self.log.read():
                 if wanted(mark.text):
                     return mark.text
-            if over:
+            if exited:
                 break
             time.sleep(0.01)
-        told = [mark.text for mark in self.log.marks]
+        marks = [mark.text for mark in self.log.marks]
         raise PulumiError(
-            f"`pulumi {' '.join(self.arguments)}` never came to the mark; it came to {told}\n{self.output()}"
+            f"`pulumi {' '.join(self.arguments)}` never came to the mark; it came to {marks}\n{self.output()}"
         )
 
     def output(self) -> str:
         return self._file.read_text(errors="replace")
 
     def finish(self, *, timeout_s: float = UP_TIMEOUT_S) -> Result:
-        """Wait for its end; one that takes too long is killed, with all its plugins, and fails the test."""
+        """Wait for the command to exit.
+
+        At `timeout_s` after its start, kill it and its plugins and raise PulumiError.
+        """
         deadline = self._started + timeout_s
         while self.process.poll() is None and time.monotonic() < deadline:
             self.log.read()
@@ -139,15 +145,15 @@ class Running:
         return Result(self.arguments, self.process.returncode, self.output(), seconds, self.log)
 
     def kill(self) -> None:
-        """SIGKILL to the pulumi process alone: its plugins become orphans, as after a crash."""
+        """Send SIGKILL to the pulumi process only, which orphans its plugins as a crash does."""
         self.process.kill()
         self.process.wait(timeout=10)
         self.log.read()
 
     def kill_provider(self, *, timeout_s: float = 30) -> None:
-        """SIGKILL to the processes that run the dynamic providers, as soon as there are any.
+        """Wait for the dynamic provider processes and send them SIGKILL. Raises PulumiError if none appears.
 
-        From the second `up` on there are two, one of which has nothing to do.
+        From the second `pulumi up` on there are two such processes, one of them idle.
         """
         deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline and self.process.poll() is None:
@@ -161,7 +167,7 @@ class Running:
         raise PulumiError(f"no provider process to kill\n{self.output()}")
 
     def kill_all(self) -> None:
-        """SIGKILL to it and everything it started. Also right when it has ended."""
+        """Send SIGKILL to the pulumi process and all its descendants. Safe to call after it has exited."""
         for pid in [*descendants(self.process.pid), self.process.pid]:
             try:
                 os.kill(pid, signal.SIGKILL)
@@ -171,17 +177,17 @@ class Running:
 
 
 class Stack:
-    """One stack of a project, in a file backend of its own."""
+    """A Pulumi stack with its own file backend."""
 
     def __init__(self, project: Path, name: str, *, backend: Path, namespace: str) -> None:
         backend.mkdir(parents=True, exist_ok=True)
         self.project, self.name, self.namespace, self.backend = project, name, namespace, backend
         self.env = {
             **environment(),
-            # Without files of attributes, which pulumi writes in place: killed then, it leaves an unreadable state.
+            # Skip the attribute files. Pulumi writes them in place, so a kill can leave the state unreadable.
             "PULUMI_BACKEND_URL": f"file://{backend}?metadata=skip",
             "PULUMI_CONFIG_PASSPHRASE": "a passphrase for tests",
-            "PULUMI_DEBUG_COMMANDS": "true",  # gives --event-log
+            "PULUMI_DEBUG_COMMANDS": "true",  # enables --event-log
             "PULUMI_SKIP_UPDATE_CHECK": "true",
         }
         self.results: list[Result] = []
@@ -196,18 +202,18 @@ class Stack:
         self.run("stack", "init", self.name, stack=False)
 
     def configure(self, instances: Mapping[str, Any], **more: Any) -> None:
-        """Write the whole stack config: these instances, and further keys (`kubernetes={…}`) over the test's own."""
+        """Replace the stack config with `instances` and the default `kubernetes` section. `more` overrides keys."""
         kubernetes = {"context": CONTEXT, "namespace": self.namespace}
-        known: dict[str, Any] = yaml.safe_load(self.config_file.read_text()) if self.config_file.exists() else {}
+        document: dict[str, Any] = yaml.safe_load(self.config_file.read_text()) if self.config_file.exists() else {}
         values = {"kubernetes": kubernetes, "instances": dict(instances), **more}
-        known["config"] = {f"valkey:{key}": value for key, value in values.items() if value is not None}
-        self.config_file.write_text(yaml.safe_dump(known))
+        document["config"] = {f"valkey:{key}": value for key, value in values.items() if value is not None}
+        self.config_file.write_text(yaml.safe_dump(document))
 
     def change(self, instance: str, config: Mapping[str, Any]) -> None:
-        """Declare one instance anew; the others stay as they are declared."""
-        known: dict[str, Any] = yaml.safe_load(self.config_file.read_text())
-        known["config"]["valkey:instances"][instance] = dict(config)
-        self.config_file.write_text(yaml.safe_dump(known))
+        """Replace the spec of one instance in the stack config, and keep the other instances."""
+        document: dict[str, Any] = yaml.safe_load(self.config_file.read_text())
+        document["config"]["valkey:instances"][instance] = dict(config)
+        self.config_file.write_text(yaml.safe_dump(document))
 
     def spec(self, instance: str) -> dict[str, Any]:
         """Return the spec of an instance as it is in the stack config."""
@@ -219,7 +225,7 @@ class Stack:
         self.change(instance, {key: value for key, value in merged.items() if value is not None})
 
     def start(self, *arguments: str, stack: bool = True, env: Mapping[str, str] | None = None) -> Running:
-        """Begin a pulumi command."""
+        """Start a pulumi command in the background."""
         command = ["pulumi", *arguments, "--non-interactive", "--color", "never"]
         if stack:
             command += ["--stack", self.name]
@@ -231,15 +237,15 @@ class Stack:
     def run(
         self, *arguments: str, expect: int | None = 0, stack: bool = True, timeout_s: float = UP_TIMEOUT_S, **env: str
     ) -> Result:
-        """A whole pulumi command; raises PulumiError when its exit code is not `expect` (None takes any)."""
+        """Run a pulumi command to completion, and check its exit code as `finish` does."""
         return self.finish(self.start(*arguments, stack=stack, env=env), expect=expect, timeout_s=timeout_s)
 
     def finish(self, running: Running, *, expect: int | None = 0, timeout_s: float = UP_TIMEOUT_S) -> Result:
-        """Wait for a begun command, and judge its exit code; -1 stands for any that is not zero."""
+        """Wait for a started command. Raises PulumiError unless the exit code is `expect` (-1: nonzero, None: any)."""
         result = running.finish(timeout_s=timeout_s)
         self.results.append(result)
-        wrong = result.code == 0 if expect == -1 else expect is not None and result.code != expect
-        if wrong:
+        unexpected = result.code == 0 if expect == -1 else expect is not None and result.code != expect
+        if unexpected:
             command = f"`pulumi {' '.join(result.arguments)}`"
             raise PulumiError(f"{command} ended with {result.code} after {result.seconds:.1f} s\n{result.output}")
         return result
@@ -251,12 +257,12 @@ class Stack:
         return self.run("destroy", "--yes", "--skip-preview", *options, expect=expect, timeout_s=timeout_s)
 
     def cancel(self) -> Result:
-        """What the documentation says to do after a killed pulumi: release its lock on a file backend."""
+        """Run `pulumi cancel` to release the backend lock, which is the documented step after a killed update."""
         return self.run("cancel", "--yes", stack=True)
 
     def valkeyctl(self, *arguments: str) -> str:
-        """Run `python -m valkeyctl` as a person does; returns what it shows, and fails when it does."""
-        done = subprocess.run(
+        """Run `python -m valkeyctl` and return its stdout. Raises PulumiError if it fails."""
+        result = subprocess.run(
             [sys.executable, "-m", "valkeyctl", *arguments],
             cwd=self.project,
             env=self.env,
@@ -265,9 +271,9 @@ class Stack:
             check=False,
             timeout=60,
         )
-        if done.returncode:
-            raise PulumiError(f"valkeyctl {' '.join(arguments)} ended with {done.returncode}: {done.stderr}")
-        return done.stdout
+        if result.returncode:
+            raise PulumiError(f"valkeyctl {' '.join(arguments)} ended with {result.returncode}: {result.stderr}")
+        return result.stdout
 
     def outputs(self) -> dict[str, Any]:
         return json.loads(self.run("stack", "output", "--json").output)
@@ -276,16 +282,16 @@ class Stack:
         return json.loads(self.run("stack", "export").output)
 
     def resources(self) -> list[dict[str, Any]]:
-        """The resources in the state."""
+        """Return the resources in the stack's state."""
         return self.export()["deployment"].get("resources", [])
 
     def close(self) -> None:
-        """End every process that was begun here and still runs, also orphans of a killed pulumi."""
+        """Kill all remaining processes that this stack started, including orphaned plugins."""
         for running in self._running:
             if running.process.poll() is None:
                 running.kill_all()
         for pid in all_processes():
-            # Orphaned plugins have another parent by now, but still the session of the pulumi that began them.
+            # Orphaned plugins have a new parent, but keep the session ID of their pulumi process.
             if session_of(pid) in {running.process.pid for running in self._running}:
                 try:
                     os.kill(pid, signal.SIGKILL)
@@ -293,5 +299,5 @@ class Stack:
                     continue
 
 
-def _tells_events(command: Sequence[str]) -> bool:
+def _supports_event_log(command: Sequence[str]) -> bool:
     return command[1] in ("up", "preview", "refresh", "destroy")

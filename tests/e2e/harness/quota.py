@@ -1,4 +1,4 @@
-"""Room for too few Pods, and the end of it; and no room for Jobs."""
+"""ResourceQuotas that block the creation of Pods or Jobs."""
 
 from tests.e2e.harness.kube import Kube, eventually
 
@@ -6,12 +6,12 @@ NAME = "few"
 
 
 def allow_pods(kube: Kube, namespace: str, pods: int) -> None:
-    """From now on there may be so many Pods in the namespace."""
+    """Limit the namespace to `pods` Pods, and wait until the quota is enforced."""
     _allow(kube, namespace, {"pods": str(pods)})
 
 
 def allow_no_jobs(kube: Kube, namespace: str) -> None:
-    """From now on no Job may be made in the namespace."""
+    """Forbid new Jobs in the namespace, and wait until the quota is enforced."""
     _allow(kube, namespace, {"count/jobs.batch": "0"})
 
 
@@ -19,7 +19,7 @@ def _allow(kube: Kube, namespace: str, hard: dict[str, str]) -> None:
     kube.create("resourcequotas", namespace, {"metadata": {"name": NAME}, "spec": {"hard": hard}})
 
     def in_force() -> bool:
-        """A quota counts once its controller has counted what is there."""
+        """Return whether the quota controller has populated the status, which enforcement depends on."""
         quota = kube.get("resourcequotas", namespace, NAME) or {}
         return bool(quota.get("status", {}).get("hard"))
 
@@ -27,12 +27,12 @@ def _allow(kube: Kube, namespace: str, hard: dict[str, str]) -> None:
 
 
 def lift(kube: Kube, namespace: str) -> None:
-    """As many Pods as wanted again, and at once.
+    """Delete the quota and make the StatefulSet controller retry immediately.
 
-    The controller of StatefulSets tries ever less often, minutes apart in the end, and doesn't see that the quota is
-    gone; a change of the StatefulSet makes it try.
+    The controller backs off for up to several minutes and does not watch quotas. Annotating a StatefulSet requeues
+    it.
     """
     kube.delete("resourcequotas", namespace, NAME)
     for workload in kube.items("statefulsets", namespace):
-        poked = {"metadata": {"annotations": {"tests/quota": "lifted"}}}
-        kube.patch("statefulsets", namespace, workload["metadata"]["name"], poked)
+        annotation = {"metadata": {"annotations": {"tests/quota": "lifted"}}}
+        kube.patch("statefulsets", namespace, workload["metadata"]["name"], annotation)

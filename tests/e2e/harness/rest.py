@@ -1,4 +1,4 @@
-"""When an instance has come to rest: its agents have said what they had to say, and write nothing any more."""
+"""A wait for steady state, in which the agents no longer modify Kubernetes objects."""
 
 import time
 
@@ -9,14 +9,14 @@ ROLE = "valkeyctl/role"
 
 
 def at_rest(kube: Kube, namespace: str, *, timeout_s: float = 60) -> dict[str, Object]:
-    """A snapshot of the namespace that has stayed the same for some seconds, each server's Pod bearing its role.
+    """Wait until the namespace is unchanged for `STILL_S` seconds and all server Pods have a role label.
 
-    A Lease by which agents fail over is left out: its holder renews it all the time.
+    Returns the snapshot. It omits primary Leases, which their holders renew continually.
     """
 
     def snapshot() -> dict[str, Object]:
         found = kube.snapshot(namespace)
-        return {name: item for name, item in found.items() if not _renewed(name)}
+        return {name: item for name, item in found.items() if not _is_primary_lease(name)}
 
     def still() -> dict[str, Object] | None:
         before = snapshot()
@@ -28,5 +28,5 @@ def at_rest(kube: Kube, namespace: str, *, timeout_s: float = 60) -> dict[str, O
     return eventually("nobody writes anything any more", still, timeout_s=timeout_s)
 
 
-def _renewed(name: str) -> bool:
+def _is_primary_lease(name: str) -> bool:
     return name.startswith("leases/") and name.endswith("-primary")

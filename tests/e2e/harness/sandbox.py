@@ -1,4 +1,4 @@
-"""What each test has for itself: a namespace, projects, stacks with backends of their own, and the cleaning up."""
+"""Per-test isolation (namespace, Pulumi projects and backends), failure artifacts, and default cluster specs."""
 
 import json
 import uuid
@@ -16,10 +16,10 @@ KEPT = CHECKOUT / "tests" / ".results" / "e2e"
 
 
 def small(**changes: Any) -> dict[str, Any]:
-    """The config of a cluster of 3 shards and 1 replica each, of little weight; `changes` are keys over it.
+    """Return the spec of a low-resource cluster of 3 shards with 1 replica each. `changes` override top-level keys.
 
-    With `agent={}` its agents run on the default image, as they do for users. Python compiles there whatever it
-    imports, in each Pod anew, which is most of what a Pod's start costs.
+    Pass `agent={}` to run the agents on the default image, as users do. That image has no bytecode, so compiling the
+    imports dominates each Pod's startup time.
     """
     requests = {"cpu": "10m", "memory": "32Mi"}
     return {
@@ -33,22 +33,22 @@ def small(**changes: Any) -> dict[str, Any]:
 
 
 def unattended(**changes: Any) -> dict[str, Any]:
-    """Like `small`, with agents that heal nothing: what is broken stays so, until `up` heals it."""
+    """Return a `small` spec with self-healing disabled, so that a fault persists until `pulumi up` repairs it."""
     return small(**{"agent": {"heal": False, "image": PYTHON}, **changes})
 
 
 def tiny(**changes: Any) -> dict[str, Any]:
-    """Like `small`, with one shard: for what does not depend on how many there are."""
+    """Return a `small` spec with one shard, for tests that do not depend on the shard count."""
     return small(**{"shards": 1, "allowFewShards": True, **changes})
 
 
 class Sandbox:
-    """Made for a test or a module by the fixtures in conftest.py. `namespace` does not exist at first."""
+    """The resources of one test or module, created by the fixtures in conftest.py. `namespace` is not created here."""
 
     def __init__(self, kube: Kube, folder: Path, label: str) -> None:
-        word = "".join(letter if letter.isalnum() else "-" for letter in label.lower()).strip("-")[:30].rstrip("-")
+        slug = "".join(letter if letter.isalnum() else "-" for letter in label.lower()).strip("-")[:30].rstrip("-")
         self.kube, self.folder, self.label = kube, folder, label
-        self.namespace = f"{PREFIX}{word}-{uuid.uuid4().hex[:6]}"
+        self.namespace = f"{PREFIX}{slug}-{uuid.uuid4().hex[:6]}"
         self.stacks: list[Stack] = []
         self._namespaces = {self.namespace}
 
@@ -62,10 +62,10 @@ class Sandbox:
         site: Path | None = None,
         **more: Any,
     ) -> Stack:
-        """A new stack in a project and a backend of its own, initialised and configured with one instance.
+        """Create a stack with its own project and backend, and configure one instance (default: `small`).
 
-        `main`: the source of another program instead of the checkout's; `site`: where its packages are installed.
-        The same `name` may be taken again: that is another checkout of the same program on another machine.
+        `main` is the source of an alternative program, and `site` is the directory of its installed packages.
+        Reusing a `name` simulates another checkout of the same program on another machine.
         """
         number = len(self.stacks)
         project = lay_out(self.folder / f"project{number}", main)
@@ -79,12 +79,15 @@ class Sandbox:
         return stack
 
     def client(self, stack: Stack, instance: str = INSTANCE, **more: Any) -> Client:
-        """A client Pod that has the password which the stack's outputs name; `more` as for `Client`."""
+        """Create a client Pod that uses the Secret named in the stack outputs. `more` goes to `Client`."""
         output = stack.outputs()[instance]
         return Client(self.kube, stack.namespace, output["secretName"], output.get("secretKey", "password"), **more)
 
     def keep(self, reason: str) -> Path:
-        """Keep what tells why the test failed: everything pulumi said, and everything in the namespaces."""
+        """Save Pulumi's output, the Kubernetes objects (except Secrets) and the container logs.
+
+        Return the directory.
+        """
         folder = KEPT / self.namespace
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "why.txt").write_text(f"{self.label}\n{reason}")
@@ -96,17 +99,17 @@ class Sandbox:
             (folder / f"{namespace}.json").write_text(json.dumps(found, indent=1))
             for pod in found["pods"]:
                 name = pod["metadata"]["name"]
-                beside = pod["spec"].get("initContainers", [])
-                for container in (one["name"] for one in [*beside, *pod["spec"]["containers"]]):
+                init_containers = pod["spec"].get("initContainers", [])
+                for container in (item["name"] for item in [*init_containers, *pod["spec"]["containers"]]):
                     (folder / f"{namespace}-{name}-{container}.log").write_text(self.log_of(namespace, name, container))
         return folder
 
     def log_of(self, namespace: str, pod: str, container: str = "server") -> str:
-        """The log of a container; what the API server says instead, when there is none."""
+        """Return the log of a container, or the API server's error message if there is none."""
         return self.kube.text(f"{self.kube.path('pods', namespace, pod)}/log", container=container)
 
     def close(self) -> None:
-        """End what still runs here, and ask Kubernetes to remove the namespaces."""
+        """Kill the remaining pulumi processes, and request the deletion of the namespaces."""
         for stack in self.stacks:
             stack.close()
         for namespace in self._namespaces:
