@@ -1,4 +1,4 @@
-"""Fixtures of the end-to-end tests: a sandbox for each, and one formed cluster for those that only look at it."""
+"""Fixtures for the end-to-end tests: per-test sandboxes, shared deployments, and cleanup after injected faults."""
 
 import re
 import shutil
@@ -28,7 +28,7 @@ _FAILED = pytest.StashKey[str]()
 
 @pytest.fixture(scope="session")
 def kube() -> Kube:
-    """The API server of the local cluster."""
+    """Return a client for the API server of the local cluster."""
     return Kube()
 
 
@@ -36,7 +36,7 @@ def kube() -> Kube:
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
     if report.failed:
-        # For the sandbox's fixture, and that of the module, which end later and then keep what tells why.
+        # Record the failure on the test and its parents, so that their sandboxes save artifacts at teardown.
         for node in item.listchain():
             node.stash[_FAILED] = f"{node.stash.get(_FAILED, '')}{item.nodeid} ({report.when})\n{report.longreprtext}\n"
     return report
@@ -57,17 +57,18 @@ def _sandbox(node: pytest.Item | pytest.Collector, kube: Kube, folder: Path, lab
 
 @pytest.fixture
 def sandbox(request: pytest.FixtureRequest, kube: Kube, tmp_path: Path) -> Iterator[Sandbox]:
-    """A namespace, a project and backends for one test."""
+    """Provide a sandbox for one test."""
     label = re.sub(r"^test_", "", request.node.name)
-    with _sandbox(request.node, kube, tmp_path, label) as made:
-        yield made
+    with _sandbox(request.node, kube, tmp_path, label) as created:
+        yield created
 
 
 @dataclass(frozen=True)
 class Formed:
-    """A healthy cluster with a replica for each shard, which tests share. What one leaves otherwise, the next mends.
+    """A deployed cluster with one replica per shard, shared by several tests.
 
-    `config`: what it was declared as. `first`: the `up` that made it. `nodes`: what they said when it returned.
+    `config` is its initial spec, `first` is the result of the `pulumi up` that created it, and `nodes` is the state
+    of the nodes right after that update.
     """
 
     sandbox: Sandbox
@@ -82,7 +83,7 @@ class Formed:
         return self.stack.namespace
 
     def sound(self) -> dict[str, Node]:
-        """What the nodes say, all being well. What a failed test left behind is mended first: it has failed itself."""
+        """Assert that the cluster is Ready and return its nodes. Run `pulumi up` first if an earlier test broke it."""
         kube = self.sandbox.kube
         shards = self.config["shards"]
         if faults(ask_those_that_answer(kube, self.namespace, INSTANCE), INSTANCE, shards, replicas=1):
@@ -90,7 +91,7 @@ class Formed:
         return assert_ready(kube, self.namespace, INSTANCE, shards)
 
     def emptied(self) -> dict[str, Node]:
-        """As `sound`, as declared at first and without a key: what another test wrote can't stand in for a loss."""
+        """Restore the initial spec, call `sound`, and flush all keys, so that old keys cannot mask a lost write."""
         self.stack.configure({INSTANCE: self.config})
         nodes = self.sound()
         for node in nodes.values():
@@ -103,17 +104,17 @@ class Formed:
 def module_sandbox(
     request: pytest.FixtureRequest, kube: Kube, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Sandbox]:
-    """A sandbox that a module's tests share."""
+    """Provide a sandbox that the tests of a module share."""
     label = Path(request.node.name).stem.removeprefix("test_")
-    with _sandbox(request.node, kube, tmp_path_factory.mktemp(label), label) as made:
-        yield made
+    with _sandbox(request.node, kube, tmp_path_factory.mktemp(label), label) as created:
+        yield created
 
 
 @pytest.fixture(scope="module")
 def formed(request: pytest.FixtureRequest, module_sandbox: Sandbox, kube: Kube) -> Formed:
-    """Made once for a module. The module puts itself into an xdist_group, so that one worker runs all of it.
+    """Deploy one cluster per module, with the module's `FORMED` spec or else `small()`.
 
-    A module's `FORMED` is its config instead of the usual one.
+    The module must use an `xdist_group`, so that one worker runs all of its tests.
     """
     return _formed(module_sandbox, kube, getattr(request.module, "FORMED", small()))
 
@@ -129,41 +130,41 @@ def _formed(sandbox: Sandbox, kube: Kube, config: dict[str, Any]) -> Formed:
 def shared(
     request: pytest.FixtureRequest, kube: Kube, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Callable[..., Formed]]:
-    """`shared(**changes)`: the cluster with these changes of its config as in `small`, made for the first who asks.
+    """Provide `shared(**changes)`, which returns a cluster with the spec `small(**changes)`, cached per module.
 
-    Tests that ask for the same one belong into the same xdist_group. It comes sound, as declared, and without keys.
+    A reused cluster is reset with `Formed.emptied`. Tests that share a cluster must be in the same `xdist_group`.
     """
-    made: dict[str, Formed] = {}
+    created: dict[str, Formed] = {}
     with ExitStack() as sandboxes:
 
         def get(**changes: object) -> Formed:
             key = repr(sorted(changes.items()))
-            if key in made:
-                made[key].emptied()
-                return made[key]
+            if key in created:
+                created[key].emptied()
+                return created[key]
             label = Path(request.node.name).stem.removeprefix("test_")
             sandbox = sandboxes.enter_context(_sandbox(request.node, kube, tmp_path_factory.mktemp(label), label))
-            made[key] = _formed(sandbox, kube, small(**changes))
-            return made[key]
+            created[key] = _formed(sandbox, kube, small(**changes))
+            return created[key]
 
         yield get
 
 
 @pytest.fixture(scope="module")
 def both(module_sandbox: Sandbox) -> Both:
-    """One dataset of each architecture, with 2 replicas, in one stack. The module puts itself into an xdist_group."""
+    """Deploy a `replica` and a `failover` instance in one stack. The module must use an `xdist_group`."""
     return make_both(module_sandbox)
 
 
 @pytest.fixture(params=BOTH)
 def dataset(request: pytest.FixtureRequest, both: Both) -> Dataset:
-    """Each of the two in turn; each test leaves it Ready behind."""
-    return next(one for one in both.each if one.architecture == request.param)
+    """Run the test once for each instance of `both`. The test must leave the instance Ready."""
+    return next(item for item in both.each if item.architecture == request.param)
 
 
 @pytest.fixture
 def form(sandbox: Sandbox) -> Callable[..., Stack]:
-    """`form(**changes)`: a cluster of the test's own, brought up; `changes` of its config as in `small`."""
+    """Return `form(**changes)`, which deploys a cluster with the spec `small(**changes)` for this test only."""
 
     def make(**changes: object) -> Stack:
         stack = sandbox.stack(config=small(**changes))
@@ -183,14 +184,14 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
         shutil.copy(CHECKOUT / name, source)
     offline = ["--no-index", "--no-deps", "--no-build-isolation"]
     command = [sys.executable, "-m", "pip", "install", "--quiet", *offline, "--target", target, source]
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=300)
-    assert done.returncode == 0, done.stderr
+    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=300)
+    assert result.returncode == 0, result.stderr
     return target
 
 
 @pytest.fixture
 def thaw() -> Iterator[list[inside.Process]]:
-    """Processes that a test freezes; they go on when it has ended, however it did."""
+    """Provide a list for the processes that a test suspends, and resume them at teardown."""
     frozen: list[inside.Process] = []
     yield frozen
     for process in frozen:
@@ -201,5 +202,5 @@ def thaw() -> Iterator[list[inside.Process]]:
 def repaired() -> Iterator[None]:
     """Restore the local cluster after a test that injects node or network faults. Fail if that is not possible."""
     yield
-    done = local("up")
-    assert done.code == 0, done.err
+    result = local("up")
+    assert result.code == 0, result.err

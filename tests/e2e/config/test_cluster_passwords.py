@@ -1,4 +1,4 @@
-"""A password that changes in its Secret: in effect within seconds, with no Pod restarted."""
+"""Password rotation in a cluster: a changed Secret takes effect within seconds and restarts no Pod."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.leaks import leaks
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
 
-#: From the word of the API server to all servers.
+# The time allowed from the Secret update until every server accepts the new password.
 SECONDS = 15
-#: How long the former password is taken, and some more for a busy machine.
+# The grace period of the old password, plus a margin for a busy machine, in seconds.
 OLD_PASSWORD_GONE_S = 240
 
 
@@ -46,7 +46,7 @@ def test_a_changed_password_is_taken_within_seconds_and_replication_goes_on(sand
     assert full_copies(kube, namespace) == synced, "no replica had to begin anew"
     assert lives(kube, namespace) == before
     assert leaks(kube, stack, namespace, [first, second]) == []
-    # Whoever has to sign in again can: a replica to its primary, after both have been parted.
+    # Force the replicas to reconnect, to prove that they can still authenticate to their primary.
     for pod in names(kube, namespace):
         probe.command(kube, namespace, pod, "CLIENT KILL TYPE replica")
     probe.eventually_ready(kube, namespace, INSTANCE, shards=1, timeout_s=60)
@@ -57,13 +57,13 @@ def names(kube: Kube, namespace: str) -> list[str]:
 
 
 def full_copies(kube: Kube, namespace: str) -> dict[str, str]:
-    """How many full copies each server has given."""
+    """Return each server's `sync_full` line of `INFO stats`, which counts the full resyncs that it has served."""
     found = {pod: probe.command(kube, namespace, pod, "INFO stats") for pod in names(kube, namespace)}
     return {pod: next(line for line in text.splitlines() if "sync_full" in line) for pod, text in found.items()}
 
 
 def takes(kube: Kube, namespace: str, pod: str, password: str) -> bool:
-    """Whether a server lets somebody in who comes anew with this password."""
+    """Return whether a new connection to the server can authenticate with this password."""
     found = kube.get("pods", namespace, pod)
     assert found is not None
     try:

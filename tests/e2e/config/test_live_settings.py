@@ -1,4 +1,4 @@
-"""Settings that change on a running instance: in effect on every node, with no Pod restarted where none has to be."""
+"""Server settings: live changes without restarts, reverted drift, and settings that Valkey rejects."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def pods_of(kube: Kube, namespace: str) -> list[dict[str, object]]:
 
 
 def lives(kube: Kube, namespace: str) -> list[tuple[object, ...]]:
-    """What changes of a Pod when it, or a container in it, is started anew, or when it is of an older template."""
+    """Return each Pod's UID, revision, container IDs and restart counts, to detect any restart or replacement."""
     return [
         (
             pod["metadata"]["uid"],
@@ -39,7 +39,7 @@ def lives(kube: Kube, namespace: str) -> list[tuple[object, ...]]:
 
 
 def told(kube: Kube, namespace: str, name: str) -> set[str]:
-    """What the servers have of a setting."""
+    """Return the distinct `CONFIG GET` values of a setting across all servers."""
     return {
         probe.command(kube, namespace, str(pod["metadata"]["name"]), f"CONFIG GET {name}").split("\n", 1)[1].strip()
         for pod in pods_of(kube, namespace)
@@ -48,7 +48,7 @@ def told(kube: Kube, namespace: str, name: str) -> set[str]:
 
 def current_revisions(kube: Kube, namespace: str) -> set[str]:
     sets = kube.items("statefulsets", namespace, f"app.kubernetes.io/instance={INSTANCE}")
-    return {str(one["status"]["updateRevision"]) for one in sets}
+    return {str(item["status"]["updateRevision"]) for item in sets}
 
 
 @SHARED
@@ -62,12 +62,12 @@ def test_a_changed_setting_is_live_on_every_node_and_no_pod_is_outdated(
     assert {str(revision) for _, revision, _ in before} == revisions
 
     stack.configure({INSTANCE: small(config={POLICY: "volatile-ttl", "cluster-node-timeout": 4000})})
-    seen = stack.run("preview", "--diff").output
-    # The display lines the colons of a mapping up.
-    assert re.search(rf'{POLICY}\s*: "allkeys-lru" => "volatile-ttl"', seen), seen
+    preview = stack.run("preview", "--diff").output
+    # Pulumi pads the keys of a map to align the colons.
+    assert re.search(rf'{POLICY}\s*: "allkeys-lru" => "volatile-ttl"', preview), preview
     with client.writing(INSTANCE) as record:
         stack.up()
-        # It returns when they have it: nothing is waited for here.
+        # No polling: `pulumi up` must return only after every server has the setting.
         assert told(kube, namespace, POLICY) == {"volatile-ttl"}
         assert told(kube, namespace, "cluster-node-timeout") == {"4000"}
         assert told(kube, namespace, "hz") == {"10"}, "the server's default, where it was taken out"
@@ -106,7 +106,7 @@ def test_a_setting_that_the_servers_refuse_is_told_in_their_words_and_in_effect_
     formed = shared(config=FIRST)
     stack, namespace = formed.stack, formed.namespace
     stack.up()
-    # A text, of which only a server can say whether it knows such a locale.
+    # Schema validation accepts any string here. Only a server can reject an unknown locale.
     stack.configure({INSTANCE: small(config={POLICY: "noeviction", "locale-collate": "xx_NOWHERE"})})
     failed = stack.up(expect=None)
     assert failed.code != 0
@@ -125,10 +125,10 @@ def test_an_instance_is_not_made_with_a_setting_that_its_server_refuses(sandbox:
     assert failed.code != 0
     assert "nothing was written: Failed to configure LOCALE" in failed.output, "the server's own words"
     for kind in ("configmaps", "statefulsets", "jobs"):
-        left = [one["metadata"]["name"] for one in kube.items(kind, stack.namespace)]
+        left = [item["metadata"]["name"] for item in kube.items(kind, stack.namespace)]
         assert [name for name in left if name.startswith(INSTANCE)] == [], kind
     stack.configure({INSTANCE: small(replicas=0, config={"locale-collate": "C", "tcp-backlog": 100})})
-    made = stack.up()
-    assert "could not be tried" not in made.output
+    result = stack.up()
+    assert "could not be tried" not in result.output
     assert told(kube, stack.namespace, "tcp-backlog") == {"100"}
     probe.assert_ready(kube, stack.namespace, INSTANCE, replicas=0)

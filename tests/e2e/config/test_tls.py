@@ -1,4 +1,4 @@
-"""TLS on every connection: clients that verify names, replicas, slots that move; and certificates that are renewed."""
+"""TLS for clients, replication, slot migration and Sentinels, including certificate renewal."""
 
 from pathlib import Path
 from typing import Any
@@ -34,11 +34,11 @@ def test_a_cluster_speaks_nothing_else_and_takes_renewed_certificates(
     assert pods < {pod["metadata"]["uid"] for pod in kube.items("pods", namespace)}, "none was replaced"
     stack.run("preview", "--expect-no-changes")
 
-    # A renewal that went wrong: servers keep what they have, and a person is told.
+    # After a broken renewal, the servers keep their current certificate and `status` reports the problem.
     certified.spoil()
-    told = " ".join(stack.valkeyctl("status", "-n", namespace).split())
-    assert "the key is another one's" in told
-    assert "unreachable" not in told.lower()
+    status = " ".join(stack.valkeyctl("status", "-n", namespace).split())
+    assert "the key is another one's" in status
+    assert "unreachable" not in status.lower()
 
     stack.configure({INSTANCE: small(shards=4)})
     assert "the servers speak TLS, and none is declared" in stack.run("preview", expect=-1).output
@@ -52,15 +52,15 @@ def test_sentinels_speak_it_too_and_start_anew_with_a_renewed_certificate(
     stack.up()
     namespace = sandbox.namespace
     client = dataset.client_of(sandbox, stack, tls=SECRET)
-    asking = sentinels(f"{INSTANCE}-sentinel", f"{namespace}.{INSTANCE}")
-    written = client.write(asking, 1000)
+    via_sentinels = sentinels(f"{INSTANCE}-sentinel", f"{namespace}.{INSTANCE}")
+    written = client.write(via_sentinels, 1000)
     before = served_certificates(kube, namespace)
     assert len(before) == 6
     certified.renew()
     with client.writing(service(f"{INSTANCE}-rw")) as record:
         kube.delete("pods", namespace, f"{INSTANCE}-s0-0")
         await_renewed(kube, namespace, before)
-    assert client.lost(asking, [*written, *record.acknowledged]) == []
-    # There may be nothing to do, and then it says nothing.
+    assert client.lost(via_sentinels, [*written, *record.acknowledged]) == []
+    # Check the outputs, because an update with nothing to do prints no phase.
     stack.up("--refresh")
     assert stack.outputs()[INSTANCE]["phase"] == "Ready"

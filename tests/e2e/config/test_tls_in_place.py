@@ -1,4 +1,4 @@
-"""An instance with data takes TLS while it rests; on Valkey 8.1 it then sends keys and hands over by it."""
+"""Enabling TLS on a paused instance with data, followed by slot migration (Valkey 8.1) or failover over TLS."""
 
 from pathlib import Path
 
@@ -54,5 +54,5 @@ def test_a_replica_takes_it_and_fails_over_by_its_lease(sandbox: Sandbox, kube: 
         kube.delete("pods", sandbox.namespace, f"{INSTANCE}-{primary}", grace_s=0)
         stack.configure({INSTANCE: {**config, **TLS, "restart": "today"}})
         stack.up(timeout_s=PAUSE_S)
-    gone = client.lost(service(f"{INSTANCE}-rw"), [*written, *record.acknowledged])
-    assert len(gone) <= dataset.IN_FLIGHT
+    lost = client.lost(service(f"{INSTANCE}-rw"), [*written, *record.acknowledged])
+    assert len(lost) <= dataset.IN_FLIGHT

@@ -1,4 +1,4 @@
-"""Mistakes of the user, and an API server that is away: a clear word, an exit code, nothing lost."""
+"""Stack-level edge cases: an unreachable API server, an inline kubeconfig, and a renamed stack."""
 
 import base64
 from pathlib import Path
@@ -18,15 +18,15 @@ def test_unreachable_api_server_is_told_and_drops_nothing(sandbox: Sandbox, tmp_
     kubeconfig = yaml.safe_load(Path(stack.env["KUBECONFIG"]).read_text())
     for cluster in kubeconfig["clusters"]:
         cluster["cluster"]["server"] = "https://127.0.0.1:9"
-    away = tmp_path / "kubeconfig"
-    away.write_text(yaml.safe_dump(kubeconfig))
+    unreachable = tmp_path / "kubeconfig"
+    unreachable.write_text(yaml.safe_dump(kubeconfig))
     for command in (["preview"], ["up", "--yes", "--skip-preview"], ["refresh", "--yes", "--skip-preview"]):
-        failed = stack.run(*command, expect=-1, KUBECONFIG=str(away))
+        failed = stack.run(*command, expect=-1, KUBECONFIG=str(unreachable))
         assert "127.0.0.1:9" in failed.output, failed.output
         assert "Traceback" not in failed.output
         assert "delete" not in failed.changes().values()
         assert [(item["urn"], item.get("id")) for item in stack.resources()] == before
-    # Once it answers again, nothing has changed.
+    # With the API server reachable again, there is nothing to change.
     stack.up("--expect-no-changes")
 
 

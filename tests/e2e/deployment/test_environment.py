@@ -1,4 +1,4 @@
-"""`make env`: a shell in which plain pulumi and kubectl work on the local stack and cluster."""
+"""`make env`, which sets up a shell so that plain pulumi and kubectl use the local stack and cluster."""
 
 import json
 import os
@@ -8,9 +8,9 @@ from tests.e2e.harness.environment import CHECKOUT
 
 
 def _shell(script: str) -> str:
-    # A shell as a person opens it: nothing of Pulumi or Kubernetes is set yet.
+    # Start from a fresh shell, without Pulumi or Kubernetes variables.
     plain = {name: value for name, value in os.environ.items() if not name.startswith(("PULUMI", "KUBE"))}
-    done = subprocess.run(
+    result = subprocess.run(
         ["bash", "-euc", f'eval "$(make -s env)"\n{script}'],
         cwd=CHECKOUT,
         env=plain,
@@ -19,8 +19,8 @@ def _shell(script: str) -> str:
         check=False,
         timeout=120,
     )
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+    assert result.returncode == 0, result.stderr
+    return result.stdout
 
 
 def test_kubectl_works_on_three_nodes_in_three_zones() -> None:
@@ -32,7 +32,7 @@ def test_kubectl_works_on_three_nodes_in_three_zones() -> None:
 
 
 def test_pulumi_works_in_the_checkout() -> None:
-    told = json.loads(_shell("pulumi about --json"))
-    assert told["backend"]["url"].startswith("file://")
-    assert told["currentStack"] is None or "local" in told["currentStack"]["name"]
+    about = json.loads(_shell("pulumi about --json"))
+    assert about["backend"]["url"].startswith("file://")
+    assert about["currentStack"] is None or "local" in about["currentStack"]["name"]
     json.loads(_shell("pulumi stack ls --json"))

@@ -1,4 +1,4 @@
-"""From nothing to Ready by one `up`, and what must be true of the cluster that it made."""
+"""The first `pulumi up` of a cluster: readiness, slot layout, outputs, idempotence, security and status."""
 
 import json
 import re
@@ -13,7 +13,7 @@ from tests.e2e.harness.rest import at_rest
 from tests.e2e.harness.sandbox import INSTANCE, small
 from valkeyctl.kube.labels import bus_port
 
-#: With the images that users get by default.
+# Use the default images, as users do.
 FORMED = small(agent={})
 pytestmark = pytest.mark.xdist_group("first_up")
 
@@ -21,7 +21,7 @@ PODS = [f"{INSTANCE}-s{shard}-{ordinal}" for shard in range(3) for ordinal in ra
 
 
 def test_up_returns_when_every_node_is_ready(formed: Formed) -> None:
-    # Asked at the moment when `up` returned, not some seconds later.
+    # `formed.nodes` was captured as soon as `pulumi up` returned.
     assert probe.faults(formed.nodes, INSTANCE, shards=3, replicas=1) == []
     assert probe.spread(formed.nodes) == [5461, 5461, 5462]
 
@@ -45,9 +45,9 @@ def test_outputs_tell_where_and_what(formed: Formed) -> None:
     layout = probe.layout(formed.nodes)
     assert output["layout"] == {f"s{shard}": f"{min(layout[shard])}-{max(layout[shard])}" for shard in range(3)}
     assert output["serverVersion"] == formed.nodes[PODS[0]].server["valkey_version"]
-    told = json.dumps(output["endpoints"])
-    assert f"{INSTANCE}.{formed.namespace}.svc" in told
-    assert "6379" in told
+    endpoints = json.dumps(output["endpoints"])
+    assert f"{INSTANCE}.{formed.namespace}.svc" in endpoints
+    assert "6379" in endpoints
     assert {condition["type"]: condition["status"] for condition in output["conditions"]}["Ready"] == "True"
 
 
@@ -56,7 +56,7 @@ def test_second_up_changes_nothing(formed: Formed, kube: Kube) -> None:
     again = formed.stack.up("--expect-no-changes")
     assert again.changes() == {}
     after = kube.snapshot(formed.namespace)
-    # Heartbeats of the Lease and the times in the status are no change of the instance.
+    # Lease renewals and status timestamps do not count as changes.
     volatile = {f"leases/{INSTANCE}", f"configmaps/{INSTANCE}-status"}
     assert {name for name in before if before[name] != after.get(name)} <= volatile
     assert set(after) - set(before) <= volatile
@@ -74,7 +74,7 @@ def test_no_secret_is_readable_outside_its_secret(formed: Formed, kube: Kube) ->
     output = formed.stack.outputs()[INSTANCE]
     password = secret_of(kube, formed.namespace, output["secretName"], output.get("secretKey", "password"))
     assert len(password) >= 16
-    # The loudest log that pulumi has, with everything that passes between it and the providers.
+    # The most verbose log level includes all traffic between the engine and the providers.
     formed.stack.run("preview", "-v=11", "--logtostderr")
     formed.stack.run("preview", "--diff")
     assert leaks(kube, formed.stack, formed.namespace, [password]) == []
@@ -83,23 +83,23 @@ def test_no_secret_is_readable_outside_its_secret(formed: Formed, kube: Kube) ->
 def test_pods_meet_the_restricted_standard(formed: Formed, kube: Kube) -> None:
     namespace = kube.namespace(formed.namespace)
     assert namespace is not None
-    # The standard is enforced at admission, so that the Pods are there proves that they meet it.
+    # Admission enforces the standard, so the existence of the Pods proves that they comply.
     assert namespace["metadata"]["labels"]["pod-security.kubernetes.io/enforce"] == "restricted"
     assert sorted(formed.nodes) == PODS
 
 
 @pytest.mark.parametrize("path", ["/", "/etc", "/etc/valkey", "/usr/local/bin", "/var"])
 def test_root_file_system_is_read_only(formed: Formed, kube: Kube, path: str) -> None:
-    done = kube.execute(formed.namespace, PODS[0], ["sh", "-c", f"echo x > {path}/written"])
-    assert done.code != 0
-    assert "Read-only file system" in done.err
+    result = kube.execute(formed.namespace, PODS[0], ["sh", "-c", f"echo x > {path}/written"])
+    assert result.code != 0
+    assert "Read-only file system" in result.err
 
 
 def test_server_runs_as_an_ordinary_user_and_without_the_api(formed: Formed, kube: Kube) -> None:
-    done = kube.execute_again(
+    result = kube.execute_again(
         formed.namespace, PODS[0], ["sh", "-c", "id -u; grep CapEff /proc/1/status; ls /var/run/secrets 2>&1"]
     )
-    user, capabilities, rest = done.out.split("\n", 2)
+    user, capabilities, rest = result.out.split("\n", 2)
     assert int(user) > 0
     assert re.fullmatch(r"CapEff:\s+0+", capabilities)
     assert "kubernetes.io" not in rest
@@ -110,9 +110,10 @@ def test_bus_port_is_open_only_within_the_instance(formed: Formed, kube: Kube) -
     assert formed.client.connects(target, 6379)
     port = bus_port(INSTANCE, formed.namespace)
     assert not formed.client.connects(target, port)
-    # From a member the same port answers, by hanging up on what is no bus message: the policy closes it, not silence.
-    ask = ["timeout", "5", "valkey-cli", "-h", target, "-p", str(port), "PING"]
-    peer = kube.execute_again(formed.namespace, PODS[0], ask)
+    # Control: a member can reach the port, which closes the connection on a non-bus message. So it is the NetworkPolicy
+    # that blocks the client.
+    ping = ["timeout", "5", "valkey-cli", "-h", target, "-p", str(port), "PING"]
+    peer = kube.execute_again(formed.namespace, PODS[0], ping)
     assert "closed the connection" in peer.out + peer.err
 
 
@@ -129,16 +130,16 @@ def test_every_object_says_whose_it_is(formed: Formed, kube: Kube) -> None:
         "roles",
         "rolebindings",
     )
-    seen: dict[str, int] = {}
+    counts: dict[str, int] = {}
     for kind in kinds:
         for item in kube.items(kind, formed.namespace, f"app.kubernetes.io/instance={INSTANCE}"):
             metadata = item["metadata"]
             assert metadata["annotations"]["valkeyctl/owner"] == expected, f"{kind} {metadata['name']}"
             assert metadata["labels"]["app.kubernetes.io/name"] == "valkey"
             assert metadata["labels"]["app.kubernetes.io/managed-by"] == "pulumi"
-            seen[kind] = seen.get(kind, 0) + 1
-    assert seen["statefulsets"] == 3
-    assert set(seen) == set(kinds)
+            counts[kind] = counts.get(kind, 0) + 1
+    assert counts["statefulsets"] == 3
+    assert set(counts) == set(kinds)
 
 
 def test_pods_carry_shard_and_ordinal(formed: Formed, kube: Kube) -> None:
@@ -169,9 +170,9 @@ def test_status_command_shows_the_instance_and_its_members(formed: Formed, kube:
     shown = formed.stack.valkeyctl("status")
     line = next(line for line in shown.splitlines() if f"{formed.namespace}/{INSTANCE}" in line)
     assert "Ready" in line
-    one = json.loads(formed.stack.valkeyctl("status", "--namespace", formed.namespace, "--json"))
-    assert [(entry["instance"], entry["phase"]) for entry in one] == [(INSTANCE, "Ready")]
-    members = {member["pod"]: member for member in one[0]["members"]}
+    instances = json.loads(formed.stack.valkeyctl("status", "--namespace", formed.namespace, "--json"))
+    assert [(entry["instance"], entry["phase"]) for entry in instances] == [(INSTANCE, "Ready")]
+    members = {member["pod"]: member for member in instances[0]["members"]}
     assert sorted(members) == PODS
     outputs = formed.stack.outputs()[INSTANCE]
     primaries = {name for name, member in members.items() if member["role"] == "primary"}

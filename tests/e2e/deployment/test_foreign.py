@@ -1,4 +1,4 @@
-"""Objects and clusters of somebody else are refused, before anything is written, and the refusal says why."""
+"""Ownership checks: foreign objects, instances and nodes are rejected with a reason and left unchanged."""
 
 from typing import Any
 
@@ -38,7 +38,7 @@ def test_object_made_by_hand_is_refused(sandbox: Sandbox, kube: Kube, kind: str)
     kube.create_namespace(sandbox.namespace)
     plural, body = OBJECTS[kind]
     kube.create(plural, sandbox.namespace, body)
-    # Its controller gives a StatefulSet a revision, a moment later.
+    # Wait for the StatefulSet controller to create its ControllerRevision.
     before = at_rest(kube, sandbox.namespace)
     stack = sandbox.stack()
     for refused in (stack.run("preview", expect=-1), stack.up(expect=-1)):
@@ -50,7 +50,7 @@ def test_object_made_by_hand_is_refused(sandbox: Sandbox, kube: Kube, kind: str)
 
 
 def test_instance_of_another_stack_is_refused(sandbox: Sandbox, kube: Kube) -> None:
-    # Agents that heal write whenever a server stands still for a moment.
+    # Disable healing, because the agents would write status whenever a server stalls briefly.
     owner = sandbox.stack("owner", config=unattended(shards=1, allowFewShards=True))
     owner.up()
     before = at_rest(kube, sandbox.namespace)
@@ -59,37 +59,37 @@ def test_instance_of_another_stack_is_refused(sandbox: Sandbox, kube: Kube) -> N
         assert f"organization/valkey/owner/{INSTANCE}" in refused.output
         assert "Traceback" not in refused.output
     assert kube.snapshot(sandbox.namespace) == before
-    # What was refused can be given up, and nothing of the owner's goes with it.
+    # Destroying the rejected stack must not delete any of the owner's objects.
     other.destroy()
     assert kube.snapshot(sandbox.namespace) == before
     owner.up("--expect-no-changes")
 
 
 def test_two_instances_of_one_namespace_cannot_merge(sandbox: Sandbox, kube: Kube) -> None:
-    # A person, or an address that was reused, makes a node of one instance meet a node of the other.
+    # A manual command or a reused IP address can send `CLUSTER MEET` to a node of another instance.
     stack = sandbox.stack()
     stack.configure({"one": tiny(), "two": tiny()})
     stack.up()
-    stranger = probe.ask(kube, sandbox.namespace, "two")["two-s0-0"]
-    # Each has its bus at another port, which has to be told.
-    meet = f"CLUSTER MEET {stranger.ip} 6379 {bus_port('two', sandbox.namespace)}"
+    foreign = probe.ask(kube, sandbox.namespace, "two")["two-s0-0"]
+    # Each instance has its own bus port, so `CLUSTER MEET` must name it.
+    meet = f"CLUSTER MEET {foreign.ip} 6379 {bus_port('two', sandbox.namespace)}"
     probe.command(kube, sandbox.namespace, "one-s0-0", meet)
-    # The network policies keep the bus of each to itself, and so the introduction is given up after the node timeout.
+    # The NetworkPolicies block the bus between the instances, so the handshake expires after the node timeout.
     for instance in ("one", "two"):
         probe.eventually_ready(kube, sandbox.namespace, instance, shards=1, timeout_s=30)
     stack.up("--expect-no-changes")
 
-    # Without them the two do meet. That is refused and told, and neither is touched.
+    # Without the policies the handshake succeeds. `pulumi up` must report the foreign node and not reset it.
     for instance in ("one", "two"):
         kube.delete("networkpolicies", sandbox.namespace, instance)
 
     def met() -> bool:
         probe.command(kube, sandbox.namespace, "one-s0-0", meet)
-        return stranger.node_id in probe.ask(kube, sandbox.namespace, "one")["one-s0-0"].view
+        return foreign.node_id in probe.ask(kube, sandbox.namespace, "one")["one-s0-0"].view
 
     eventually("the two instances meet", met, timeout_s=30, pause_s=1)
     refused = stack.up(expect=-1)
     assert "belongs to somebody else" in refused.output
     assert "two-s0-0" in refused.output
     assert "Traceback" not in refused.output
-    assert probe.ask(kube, sandbox.namespace, "two")["two-s0-0"].node_id == stranger.node_id
+    assert probe.ask(kube, sandbox.namespace, "two")["two-s0-0"].node_id == foreign.node_id

@@ -1,4 +1,4 @@
-"""The component in another program: installed as a package, in a project of its own, with the caller's provider."""
+"""The components as an installed package in another Pulumi program: a custom provider and shared Sentinels."""
 
 import json
 from pathlib import Path
@@ -66,9 +66,9 @@ CHANGES: dict[str, Any] = {
 
 def _configure(stack: Stack, **changes: Any) -> None:
     values = {"context": "valkey-local", "namespace": stack.namespace, "cluster": json.dumps({**CLUSTER, **changes})}
-    known = yaml.safe_load(stack.config_file.read_text())
-    known["config"] = {f"other:{key}": value for key, value in values.items()}
-    stack.config_file.write_text(yaml.safe_dump(known))
+    document = yaml.safe_load(stack.config_file.read_text())
+    document["config"] = {f"other:{key}": value for key, value in values.items()}
+    stack.config_file.write_text(yaml.safe_dump(document))
 
 
 def test_the_component_serves_another_program(sandbox: Sandbox, kube: Kube, installed: Path) -> None:
@@ -84,11 +84,11 @@ def test_the_component_serves_another_program(sandbox: Sandbox, kube: Kube, inst
     assert owner["metadata"]["annotations"]["valkeyctl/owner"] == "organization/other/test/cache"
 
     _configure(stack, **CHANGES)
-    seen = stack.run("preview")
-    operations = seen.log.operations()
+    preview = stack.run("preview")
+    operations = preview.log.operations()
     assert "SlotAssignment cache" in operations
     assert [name for name, op in operations.items() if "replace" in op or "delete" in op] == []
-    assert seen.changes() != {}
+    assert preview.changes() != {}
 
     _configure(stack)
     stack.destroy()
@@ -102,8 +102,8 @@ def test_a_set_of_sentinels_by_itself_fails_over_whoever_refers_to_it(
     _configure(stack)
     stack.up()
     for name in ("orders", "carts"):
-        was = dataset_probe.assert_ready(kube, sandbox.namespace, name, replicas=1).primary.pod
-        inside.one(sandbox.namespace, was, inside.SERVER).kill()
-        dataset_probe.eventually_moved(kube, sandbox.namespace, name, was)
+        old_primary = dataset_probe.assert_ready(kube, sandbox.namespace, name, replicas=1).primary.pod
+        inside.one(sandbox.namespace, old_primary, inside.SERVER).kill()
+        dataset_probe.eventually_moved(kube, sandbox.namespace, name, old_primary)
     stack.destroy()
     assert stack.resources() == []

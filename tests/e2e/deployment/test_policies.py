@@ -91,14 +91,14 @@ class Team:
         """Set the resources that the program creates."""
         listed = [
             {
-                "type": one.type,
-                "name": one.name,
-                "props": one.props,
-                "protect": one.protect,
-                "ignored": one.ignore_changes,
+                "type": resource.type,
+                "name": resource.name,
+                "props": resource.props,
+                "protect": resource.protect,
+                "ignored": resource.ignore_changes,
             }
-            for one in resources
-            if one.is_kubernetes or one.type == SLOT_ASSIGNMENT
+            for resource in resources
+            if resource.is_kubernetes or resource.type == SLOT_ASSIGNMENT
         ]
         values = {"other:resources": json.dumps(listed), **config}
         self._stack.config_file.write_text(json.dumps({"config": values, **self._salt()}))
@@ -144,9 +144,9 @@ class Team:
 
 @pytest.fixture
 def team(tmp_path: Path) -> Any:
-    made = Team(tmp_path)
-    yield made
-    made.close()
+    created = Team(tmp_path)
+    yield created
+    created.close()
 
 
 def flattened(result: Result) -> str:
@@ -161,7 +161,9 @@ ALONE = [name for name in CASES if name not in TOGETHER]
 
 
 def test_each_resource_rule_fails_a_preview_with_its_message(team: Team) -> None:
-    team.declare([replace(one, name=f"{rule}-{one.name}") for rule in TOGETHER for one in CASES[rule].resources])
+    team.declare(
+        [replace(resource, name=f"{rule}-{resource.name}") for rule in TOGETHER for resource in CASES[rule].resources]
+    )
     refused = team.run("preview", *TOGETHER, expect=1, params={rule: CASES[rule].params for rule in TOGETHER})
     assert len(TOGETHER) > len(ALONE)
     for rule in TOGETHER:
@@ -173,7 +175,7 @@ def test_each_other_rule_fails_a_preview_with_its_message(team: Team, rule: str)
     case: Case = CASES[rule]
     if case.before:
         # With `protect`, the engine would refuse the deletion before any rule runs.
-        team.declare([replace(one, protect=False) for one in case.before])
+        team.declare([replace(resource, protect=False) for resource in case.before])
         team.run("up")
     team.declare(case.resources, **case.config)
     assert_reported(team.run("preview", rule, expect=1, params={rule: case.params}), rule)
@@ -221,7 +223,7 @@ def test_unknown_value_passes_the_preview_and_fails_the_update(team: Team) -> No
 def test_objects_related_to_an_unlabeled_workload_are_reported(team: Team) -> None:
     bus = network_policy({"ports": [{"port": 16379.0}]})
     password = config_map("requirepass hunter2\nport 6379\ncluster-enabled yes\n")
-    team.declare([with_custom_labels(one) for one in (statefulset(), password, bus, service("NodePort"))])
+    team.declare([with_custom_labels(resource) for resource in (statefulset(), password, bus, service("NodePort"))])
     refused = team.run("preview", "no-plain-password", "network-policy", "exposed-service", expect=1)
     for expected in (
         "ConfigMap data/cache-config: valkey.conf contains a password in plain text (requirepass)",
@@ -234,8 +236,8 @@ def test_objects_related_to_an_unlabeled_workload_are_reported(team: Team) -> No
 
 def test_profile_with_unknown_names_is_rejected(team: Team) -> None:
     team.declare(everything())
-    wrong = {name: {"requires": "digest"} for name in ("image-pinned", "image-pined")}
-    refused = team.run("preview", *wrong, expect=1, params=wrong)
+    misspelled = {name: {"requires": "digest"} for name in ("image-pinned", "image-pined")}
+    refused = team.run("preview", *misspelled, expect=1, params=misspelled)
     text = flattened(refused)
     assert "unknown rule image-pined; did you mean image-pinned?" in text
     assert "image-pinned has no parameter requires; did you mean require?" in text

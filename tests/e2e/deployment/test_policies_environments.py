@@ -85,26 +85,26 @@ class Environment:
 
 def light(config: Config) -> Config:
     """Shrink the config for a small machine: one instance, little memory, and the default images."""
-    made = copy.deepcopy(config)
+    result = copy.deepcopy(config)
     resources = {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"memory": "64Mi"}}
-    instance: dict[str, Any] = made["valkey:instances"]["sessions"]
-    defaults: dict[str, Any] = made.get("valkey:defaults", {})
-    for place in (defaults, instance):
-        place.pop("image", None)
-        place.pop("agent", None)
-        if "persistence" in place:
-            place["persistence"] = {**place["persistence"], "size": "64Mi", "storageClassName": CLASS}
-    made["valkey:instances"] = {"sessions": {**instance, "resources": resources, "replicas": 1}}
-    return made
+    instance: dict[str, Any] = result["valkey:instances"]["sessions"]
+    defaults: dict[str, Any] = result.get("valkey:defaults", {})
+    for section in (defaults, instance):
+        section.pop("image", None)
+        section.pop("agent", None)
+        if "persistence" in section:
+            section["persistence"] = {**section["persistence"], "size": "64Mi", "storageClassName": CLASS}
+    result["valkey:instances"] = {"sessions": {**instance, "resources": resources, "replicas": 1}}
+    return result
 
 
 def changed(config: Config, original: Config) -> Config:
     """Return the deployed config with the original stack's images and one changed setting."""
-    made = copy.deepcopy(config)
+    result = copy.deepcopy(config)
     defaults = original.get("valkey:defaults", {})
     images = {key: defaults[key] for key in ("image", "agent") if key in defaults}
-    made["valkey:instances"]["sessions"] |= {"config": {"maxmemory-policy": "volatile-lru"}, **images}
-    return made
+    result["valkey:instances"]["sessions"] |= {"config": {"maxmemory-policy": "volatile-lru"}, **images}
+    return result
 
 
 @pytest.mark.parametrize("name", ENVIRONMENTS)
@@ -117,8 +117,8 @@ def test_change_to_a_deployed_stack_passes_its_profile(sandbox: Sandbox, kube: K
         Certified(sandbox, kube, tmp_path, secret=tls["secretName"])
     environment.stack.up(timeout_s=240)
 
-    calm = environment.ci("drift")
-    assert calm.code == 0, calm.output
+    no_drift = environment.ci("drift")
+    assert no_drift.code == 0, no_drift.output
 
     environment.declare(changed(deployed, environment.config))
     clean = environment.ci("preview")

@@ -1,4 +1,4 @@
-"""What `preview` says: the planned layout before anything exists, and the effect of changing one setting."""
+"""`pulumi preview`: the planned slot layout of a new cluster, and spec changes that must not replace resources."""
 
 import re
 from typing import Any
@@ -16,22 +16,22 @@ LAYOUT = {"s0": "0-5460", "s1": "5461-10921", "s2": "10922-16383"}
 
 def test_preview_of_an_empty_stack_names_the_layout_and_writes_nothing(sandbox: Sandbox, kube: Kube) -> None:
     stack = sandbox.stack()
-    seen = stack.run("preview", "--diff")
+    preview = stack.run("preview", "--diff")
     for shard, slots in LAYOUT.items():
-        assert f'{shard}: "{slots}"' in seen.output
+        assert f'{shard}: "{slots}"' in preview.output
     assert kube.namespace(sandbox.namespace) is None
     assert stack.resources() == []
 
 
 def test_the_largest_cluster_is_planned(sandbox: Sandbox) -> None:
     stack = sandbox.stack(config=small(shards=128, replicas=0))
-    seen = stack.run("preview", "--diff", timeout_s=300)
-    assert sum(name.startswith("StatefulSet ") for name in seen.log.operations()) == 128
+    preview = stack.run("preview", "--diff", timeout_s=300)
+    assert sum(name.startswith("StatefulSet ") for name in preview.log.operations()) == 128
     for shard in range(128):
-        assert f's{shard}: "{128 * shard}-{128 * shard + 127}"' in re.sub(r"s(\d+) +:", r"s\1:", seen.output)
+        assert f's{shard}: "{128 * shard}-{128 * shard + 127}"' in re.sub(r"s(\d+) +:", r"s\1:", preview.output)
 
 
-#: Nothing is replaced for all of them together, and so for none of them.
+# Changes are combined to save time: if the combination replaces nothing, neither does any single change.
 CHANGES: dict[str, dict[str, Any]] = {
     "many settings": {
         "replicas": 2,
@@ -49,20 +49,20 @@ CHANGES: dict[str, dict[str, Any]] = {
 def test_changing_settings_replaces_nothing(formed: Formed, kube: Kube, change: str) -> None:
     namespace = formed.sandbox.namespace
     if change == "a password of one's own" and kube.get("secrets", namespace, "mine") is None:
-        present = kube.get("secrets", namespace, f"{INSTANCE}-auth")
-        assert present is not None
-        kube.create("secrets", namespace, {"metadata": {"name": "mine"}, "data": present["data"]})
+        generated = kube.get("secrets", namespace, f"{INSTANCE}-auth")
+        assert generated is not None
+        kube.create("secrets", namespace, {"metadata": {"name": "mine"}, "data": generated["data"]})
     formed.stack.configure({INSTANCE: small(**CHANGES[change])})
     try:
-        seen = formed.stack.run("preview", expect=None)
+        preview = formed.stack.run("preview", expect=None)
     finally:
         formed.stack.configure({INSTANCE: small()})
-    operations = seen.log.operations()
-    assert f"SlotAssignment {INSTANCE}" in operations, seen.output
-    assert seen.code == 0, seen.output
+    operations = preview.log.operations()
+    assert f"SlotAssignment {INSTANCE}" in operations, preview.output
+    assert preview.code == 0, preview.output
     forbidden = {name: op for name, op in operations.items() if "replace" in op or "delete" in op}
     if change == "a password of one's own":
-        # The generated one is no longer declared; it leaves only after everything else was updated.
+        # The generated password is no longer needed. Pulumi deletes it after all other updates.
         forbidden = {name: op for name, op in forbidden.items() if not name.startswith("Password ")}
     assert forbidden == {}
-    assert seen.changes() != {}
+    assert preview.changes() != {}

@@ -1,4 +1,4 @@
-"""Other shapes of a cluster than the usual one: bigger, an explicit layout, one's own password and settings."""
+"""Non-default clusters: six shards, an explicit slot layout, and a user-provided password and settings."""
 
 import base64
 

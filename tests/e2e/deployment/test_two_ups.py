@@ -1,4 +1,4 @@
-"""Two `up` of the same instance at once, from two machines: one works, the other says who holds it."""
+"""The reconcile lock: a concurrent `pulumi up` fails and names the holder, and an expired Lease is taken over."""
 
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, eventually
@@ -7,7 +7,7 @@ from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
 
 
 def test_the_second_says_who_holds_it(sandbox: Sandbox, kube: Kube) -> None:
-    # A quota keeps the last Pod away, so that the first `up` stays at its converge until it is lifted.
+    # The quota blocks the last Pod, so the first update keeps reconciling and holds the lock.
     kube.create_namespace(sandbox.namespace)
     allow_pods(kube, sandbox.namespace, 1)
     first, second = (sandbox.stack("same", config=tiny()) for _ in range(2))
@@ -25,17 +25,17 @@ def test_the_second_says_who_holds_it(sandbox: Sandbox, kube: Kube) -> None:
     lift(kube, sandbox.namespace)
     first.finish(working)
     probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1)
-    # Now that nobody works on it, the second finds everything done.
+    # The lock is free now, so the second stack succeeds.
     second.up()
     probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1)
 
 
 def test_a_stale_lease_is_taken_over(sandbox: Sandbox, kube: Kube) -> None:
-    # A holder whose machine is gone renews no more.
+    # Simulate a holder that has stopped renewing the Lease.
     stack = sandbox.stack(config=tiny())
     stack.up()
-    gone = {"spec": {"holderIdentity": "somebody@gone", "renewTime": "2020-01-01T00:00:00.000000Z"}}
-    kube.patch("leases", sandbox.namespace, INSTANCE, gone)
+    expired = {"spec": {"holderIdentity": "somebody@gone", "renewTime": "2020-01-01T00:00:00.000000Z"}}
+    kube.patch("leases", sandbox.namespace, INSTANCE, expired)
     nodes = probe.ask(kube, sandbox.namespace, INSTANCE)
     probe.command(kube, sandbox.namespace, probe.replica_of(nodes, 0).pod, "CLUSTER RESET SOFT")
     stack.up()

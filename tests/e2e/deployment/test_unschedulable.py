@@ -1,4 +1,4 @@
-"""A Pod that fits on no node: `up` ends at its deadline and says which, and why."""
+"""Pods that cannot be scheduled or exceed a quota: timeout, diagnosis, and recovery after the cause is fixed."""
 
 import json
 
@@ -23,35 +23,35 @@ def test_up_ends_at_its_deadline_and_names_pod_and_reason(sandbox: Sandbox, kube
 
     status = kube.get("configmaps", sandbox.namespace, f"{INSTANCE}-status")
     assert status is not None
-    told = json.dumps(status["data"])
-    assert "PodUnschedulable" in told
-    assert f"{INSTANCE}-s0-0" in told
-    ours = [
+    status_json = json.dumps(status["data"])
+    assert "PodUnschedulable" in status_json
+    assert f"{INSTANCE}-s0-0" in status_json
+    events = [
         event
         for event in kube.items("events", sandbox.namespace)
         if event["involvedObject"]["kind"] == "StatefulSet" and event["source"].get("component") == "valkeyctl"
     ]
-    assert any(event["type"] == "Warning" and "nsufficient cpu" in event["message"] for event in ours), ours
+    assert any(event["type"] == "Warning" and "nsufficient cpu" in event["message"] for event in events), events
 
     shown = stack.valkeyctl("status", "--namespace", sandbox.namespace)
     assert f"{INSTANCE}-s0-0" in shown
     assert "nsufficient cpu" in shown
 
-    # The corrected config mends it: Pods of the former template that don't run are replaced.
+    # With the corrected spec, the update replaces the Pending Pods of the old revision.
     stack.configure({INSTANCE: tiny()})
-    mended = stack.up()
-    assert "replace its Pod, which couldn't start (PodUnschedulable)" in mended.output
+    repaired = stack.up()
+    assert "replace its Pod, which couldn't start (PodUnschedulable)" in repaired.output
     probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1)
 
 
 def test_one_pod_too_many_leaves_the_rest_formed(sandbox: Sandbox, kube: Kube) -> None:
-    # Three of four Pods may exist: what can be formed is formed, and the missing one is named.
+    # The quota allows three of four Pods. They must form a cluster, and the error must name the missing Pod.
     kube.create_namespace(sandbox.namespace)
     allow_pods(kube, sandbox.namespace, 3)
     stack = sandbox.stack(config=tiny(shards=2, timeoutSeconds=DEADLINE_S))
     failed = stack.up(expect=-1)
-    declared = {f"{INSTANCE}-s{shard}-{ordinal}" for shard in range(2) for ordinal in range(2)}
-    missing = declared - {pod["metadata"]["name"] for pod in kube.items("pods", sandbox.namespace)}
+    desired = {f"{INSTANCE}-s{shard}-{ordinal}" for shard in range(2) for ordinal in range(2)}
+    missing = desired - {pod["metadata"]["name"] for pod in kube.items("pods", sandbox.namespace)}
     assert len(missing) == 1
     assert missing.pop() in failed.output
     assert "exceeded quota" in failed.output
@@ -64,7 +64,7 @@ def test_one_pod_too_many_leaves_the_rest_formed(sandbox: Sandbox, kube: Kube) -
         formed = all(node.cluster["cluster_state"] == "ok" for node in nodes.values())
         return formed and probe.spread(nodes) == [8192, 8192]
 
-    # On a slow machine the deadline passes first, and the agents finish it.
+    # On a slow machine the update times out first, and the agents finish forming the cluster.
     eventually("the three that exist serve", serves, timeout_s=90)
     lift(kube, sandbox.namespace)
     stack.up()
@@ -72,7 +72,7 @@ def test_one_pod_too_many_leaves_the_rest_formed(sandbox: Sandbox, kube: Kube) -
 
 
 def test_shards_that_have_left_make_room_for_more_replicas(sandbox: Sandbox, kube: Kube) -> None:
-    """Pulumi deletes them only at the end: until then no Pod more may be, and all would wait for ever."""
+    """Check that removed shards free their quota early. Pulumi deletes them last, which would deadlock the update."""
     stack = sandbox.stack(config=tiny(shards=2))
     stack.up()
     allow_pods(kube, sandbox.namespace, 4)

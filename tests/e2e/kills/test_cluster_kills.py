@@ -1,4 +1,4 @@
-"""Kills in those steps that `test_killed` leaves out, and in those of scaling and rolling; and two `up` that race."""
+"""SIGKILL at the steps that `test_killed` omits and during scaling and rollouts, plus two racing updates."""
 
 import re
 
@@ -12,13 +12,13 @@ from tests.e2e.kills.test_killed import IN_TOPOLOGY, kill_in_the_topology, kill_
 from tests.e2e.rollouts.test_roll import MORE_MEMORY
 
 MOST_KILLS = 12
-#: What comes before the topology's turn where a shard is added.
+# The marks that precede the SlotAssignment update when a shard is added.
 BEFORE = (r"end update Preflight", r"start create StatefulSet", r"end create ShardGuard")
 VICTIMS = pytest.mark.parametrize("victim", ["provider", "pulumi"])
 
 
 def killed_word_by_word(stack: Stack, victim: str) -> int:
-    """Each `up` goes on from where the one before was killed, and is killed a word later; how many were."""
+    """Run `pulumi up` repeatedly, killing each run one SlotAssignment message later. Return the number of kills."""
     kills = 0
     while kills < MOST_KILLS and killed(stack, victim, "say SlotAssignment", kills + 1):
         kills += 1

@@ -1,4 +1,4 @@
-"""SIGKILL in every step of `up`, of pulumi itself and of the process with our providers: the next `up` finishes."""
+"""SIGKILL of pulumi or of the dynamic provider process at each step of an update. The next update must finish."""
 
 import re
 import time
@@ -16,7 +16,7 @@ from tests.e2e.harness.quota import allow_pods
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny, unattended
 
 FORMED = unattended()
-# Moments of an `up` from nothing, in their order: a mark as a pattern, and which of those that fit.
+# The kill points of a first `pulumi up`, in order: a mark pattern, and which occurrence of it to wait for.
 POINTS: dict[str, tuple[str, int]] = {
     "namespace made": (r"end (create|same) Namespace", 1),
     "before the first resource": (r"start (create|same) .*Preflight", 1),
@@ -35,10 +35,10 @@ POINTS: dict[str, tuple[str, int]] = {
     "topology says its 4th word": (r"say SlotAssignment", 4),
     "topology made": (r"end (create|same) SlotAssignment", 1),
 }
-# Before the topology has its turn, a kill leaves Kubernetes objects half made, and the next `up` goes on from there: so
-# one instance stands all of a row, each `up` killed later than the one before. Replicas would add nothing.
+# Before the SlotAssignment starts, a kill only leaves some Kubernetes objects uncreated, and the next update resumes
+# there. So one instance without replicas serves for all these points, with each update killed later than the last.
 ON_THE_WAY = list(POINTS)[: list(POINTS).index("topology begun")]
-# From the first dynamic resource to the last there is a provider's process to kill.
+# The provider process exists only from the first dynamic resource on.
 ROWS = {"pulumi": ON_THE_WAY, "provider": ON_THE_WAY[ON_THE_WAY.index("before the first resource") :]}
 WORDS = [point for point in POINTS if point.startswith("topology says")]
 IN_TOPOLOGY = ["topology begun", *WORDS]
@@ -60,12 +60,12 @@ def _killed(stack: Stack, victim: str, point: str) -> bool:
 
 
 def killed(stack: Stack, victim: str, mark: str, number: int) -> bool:
-    """An `up` whose `victim` is killed at the mark of that number which fits the pattern. The next one comes at once:
-    no pause may give what is left time.
+    """Run `pulumi up`, and kill `victim` ("pulumi" or "provider") at the `number`th match of the pattern `mark`.
 
-    False where it came to a good end: before the mark, or between the last word and the kill.
+    Returns without a delay, so that leftover processes get no extra time before the next update. Returns False if
+    the update succeeded, either before it reached the mark or despite the kill.
     """
-    began = time.monotonic()
+    started = time.monotonic()
     running = stack.start("up", "--yes", "--skip-preview")
     try:
         running.until(_nth(mark, number))
@@ -75,16 +75,16 @@ def killed(stack: Stack, victim: str, mark: str, number: int) -> bool:
         stack.finish(running)
         return False
     if victim == "provider":
-        # Counted from its start.
-        return stack.finish(running, expect=None, timeout_s=time.monotonic() - began + 60).code != 0
+        # `finish` measures its timeout from the start of the command.
+        return stack.finish(running, expect=None, timeout_s=time.monotonic() - started + 60).code != 0
     running.kill()
-    # It leaves its lock in a file backend; the documentation names this command.
+    # A killed pulumi leaves its lock in the file backend.
     stack.cancel()
     return True
 
 
-def _finishes(stack: Stack, kube: Kube, sandbox: Sandbox, replicas: int) -> None:
-    """The next `up` brings what was declared, and says nothing that frightens."""
+def _assert_next_up_finishes(stack: Stack, kube: Kube, sandbox: Sandbox, replicas: int) -> None:
+    """Assert that the next `pulumi up` produces a Ready, balanced cluster and prints no traceback."""
     result = stack.up()
     assert "Traceback" not in result.output
     nodes = probe.assert_ready(kube, sandbox.namespace, INSTANCE, replicas=replicas)
@@ -96,11 +96,11 @@ def test_pulumi_is_killed_again_and_again_on_the_way(sandbox: Sandbox, kube: Kub
 
 
 def kill_on_the_way(sandbox: Sandbox, kube: Kube, victim: str) -> None:
-    """One `up` after the other that is killed at the next point of the victim's row, and one that finishes."""
+    """Kill one update at each of the victim's points in `ROWS`, then let one finish."""
     stack = sandbox.stack(config=small(replicas=0))
-    came = {point: _killed(stack, victim, point) for point in ROWS[victim]}
-    assert all(came.values()), came
-    _finishes(stack, kube, sandbox, replicas=0)
+    reached = {point: _killed(stack, victim, point) for point in ROWS[victim]}
+    assert all(reached.values()), reached
+    _assert_next_up_finishes(stack, kube, sandbox, replicas=0)
 
 
 @pytest.mark.parametrize(
@@ -115,14 +115,14 @@ def test_killed_in_the_topology(sandbox: Sandbox, kube: Kube, victim: str, row: 
 
 
 def kill_in_the_topology(sandbox: Sandbox, kube: Kube, victim: str, row: list[str]) -> None:
-    """One `up` after the other that is killed at the next of these points, and one that finishes."""
+    """Kill one update at each point in `row`, during cluster formation, then let one finish."""
     stack = sandbox.stack(config=small())
-    # What those before have formed isn't formed again, so that a later one may end before it comes to its point.
-    came = [_killed(stack, victim, point) for point in row]
-    assert came[0]
+    # Completed steps are not repeated, so a later update may finish before it reaches its kill point.
+    reached = [_killed(stack, victim, point) for point in row]
+    assert reached[0]
     if victim == "pulumi":
         assert _killed(stack, victim, "topology made")
-    _finishes(stack, kube, sandbox, replicas=1)
+    _assert_next_up_finishes(stack, kube, sandbox, replicas=1)
 
 
 @pytest.mark.xdist_group("killed_while_it_heals")
@@ -144,7 +144,7 @@ def test_killed_while_it_heals_a_cluster_with_data(formed: Formed, kube: Kube, v
 
 
 def test_converge_of_a_killed_pulumi_stops(sandbox: Sandbox, kube: Kube) -> None:
-    # With one Pod that cannot exist the converge would wait for its whole deadline, beside the next `up`.
+    # One Pod can never be created, so an orphaned reconcile would run until its timeout, alongside the next update.
     kube.create_namespace(sandbox.namespace)
     allow_pods(kube, sandbox.namespace, 5)
     stack = sandbox.stack(config=small())
@@ -161,7 +161,7 @@ def _providers(running: Running) -> list[int]:
 
 
 def test_a_killed_ups_name_keeps_no_field_that_is_taken_out_later(sandbox: Sandbox, kube: Kube) -> None:
-    """A StatefulSet that was written when pulumi was killed, and isn't in its state: it is applied by another name."""
+    """Check that a StatefulSet missing from the state, as after a kill, keeps no fields of its old field manager."""
 
     def declared(**limits: str) -> dict[str, Any]:
         light = {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"memory": "64Mi", **limits}}
@@ -169,7 +169,7 @@ def test_a_killed_ups_name_keeps_no_field_that_is_taken_out_later(sandbox: Sandb
 
     stack = sandbox.stack(config=declared(cpu="2"))
     stack.up()
-    urn = next(one["urn"] for one in stack.resources() if one["type"].endswith(":StatefulSet"))
+    urn = next(item["urn"] for item in stack.resources() if item["type"].endswith(":StatefulSet"))
     stack.run("state", "delete", urn, "--target-dependents", "--yes")
     stack.up()
     stack.configure({INSTANCE: declared()})

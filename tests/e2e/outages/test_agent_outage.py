@@ -1,4 +1,4 @@
-"""While the API server is out of reach, nothing stops serving, and what happened meanwhile is healed afterwards."""
+"""An API server outage: the cluster keeps serving, and its agents still repair faults afterward."""
 
 import time
 from collections.abc import Callable
@@ -29,15 +29,15 @@ def test_nothing_stops_serving_while_the_api_server_is_away(
         time.sleep(OUTAGE_S)
         healed = local("heal", "api", "others")
         assert healed.code == 0, healed.err
-        # Kubernetes took the silent nodes for lost, and so their Pods out of the Service: who was connected goes on,
-        # and who comes anew waits until the kubelets have told otherwise.
+        # Kubernetes marked the unreachable nodes NotReady and removed their Pods from the Service. Existing connections
+        # keep working, but new clients must wait until the kubelets report again.
         eventually("Pods count as ready", Breakable(kube, stack.namespace).whole, timeout_s=60)
         eventually("new clients find it again", lambda: client.connects(INSTANCE, 6379), timeout_s=30)
     assert record.acknowledged
     assert record.gap_ms < NODE_TIMEOUT_MS, record
     assert client.lost(INSTANCE, list(record.acknowledged)) == []
 
-    # What is broken now is healed: the agents have outlived it.
+    # The agents survived the outage, so they repair a new fault.
     probe.command(kube, stack.namespace, probe.replica_of(nodes, 1).pod, "CLUSTER RESET HARD")
     probe.eventually_ready(kube, stack.namespace, INSTANCE, timeout_s=60)
     restarts = [

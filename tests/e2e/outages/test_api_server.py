@@ -1,4 +1,4 @@
-"""The API server ends while slots move under a writer: nothing is lost, and the next `up` finishes what was begun."""
+"""An API server crash during a scale-out under write load. No write is lost, and the next update finishes."""
 
 from collections.abc import Callable
 
@@ -11,7 +11,7 @@ from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
 from tests.e2e.platform.host import kill, running
 from tests.e2e.platform.platform import local
 
-#: Moved key by key, slots are under way for some seconds.
+# Valkey 8.1 migrates slots key by key, which leaves several seconds in which to kill the API server.
 VERSION = "8.1"
 
 
@@ -22,7 +22,7 @@ def test_a_scale_out_goes_on_after_the_api_server_was_killed(
 
 
 def scale_without_it(sandbox: Sandbox, stack: Stack, kube: Kube, shards: int) -> None:
-    """To so many shards, and as slots move the API server ends."""
+    """Scale to `shards`, kill the API server during slot migration, and verify that the next update recovers."""
     client = sandbox.client(stack)
     written = client.write(INSTANCE, 3000)
     client.fill(INSTANCE, 60_000, 300)

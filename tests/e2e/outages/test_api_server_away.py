@@ -1,4 +1,4 @@
-"""The same on the way back: the shard that leaves is drained, and forgotten, though the API server ended meanwhile."""
+"""An API server crash during a scale-in. The next update still drains and removes the shard."""
 
 from collections.abc import Callable
 

@@ -1,1 +1,1 @@
-"""The local Kubernetes itself: what its nodes give to Pods, which faults it plays, and what it leaves behind."""
+"""Tests of the local Kubernetes cluster itself: networking, volumes, fault injection and cleanup."""

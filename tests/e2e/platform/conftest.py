@@ -1,4 +1,4 @@
-"""Each test has a namespace of its own; a test that plays faults leaves a cluster in order behind."""
+"""Fixtures for the platform tests: a namespace per test, and a separate local cluster."""
 
 import re
 from collections.abc import Iterator
@@ -16,7 +16,7 @@ def namespace(request: pytest.FixtureRequest, kube: Kube) -> Iterator[Namespace]
     name = "platform-" + re.sub(r"[^a-z0-9]+", "-", request.node.name.lower())[:40].strip("-")
     kube.create_namespace(name)
     try:
-        # Without it no Pod is admitted, and a controller makes it a moment later.
+        # Pods are rejected until a controller has created the default ServiceAccount.
         eventually("there is an account", lambda: kube.get("serviceaccounts", name, "default"), timeout_s=30)
         yield Namespace(kube, name)
     finally:
@@ -25,6 +25,6 @@ def namespace(request: pytest.FixtureRequest, kube: Kube) -> Iterator[Namespace]
 
 @pytest.fixture
 def own(tmp_path: Path) -> Iterator[Own]:
-    """A cluster of the test's own, which isn't up yet."""
+    """Provide a separate local cluster that has not been started yet."""
     with owned(tmp_path) as cluster:
         yield cluster

@@ -1,4 +1,4 @@
-"""What a host shows of local clusters, to be compared before and after."""
+"""Inspection of the host state that a local cluster could change, for before-and-after comparisons."""
 
 import os
 import signal
@@ -27,9 +27,9 @@ _LINK = "vk-"
 
 @dataclass(frozen=True)
 class Host:
-    """The host's own network, filters and settings, as far as a cluster could change them.
+    """A snapshot of the host's network interfaces, routes, firewall rules and sysctls.
 
-    Without the one link of each cluster: others may come and go beside the one that is looked at.
+    It omits each cluster's own interface, because other clusters may start or stop during a test.
     """
 
     links: frozenset[str]
@@ -38,7 +38,7 @@ class Host:
     settings: tuple[tuple[str, str], ...]
     namespaces: frozenset[str]
     folders: frozenset[str]
-    """In places where container runtimes and kubelets usually leave things."""
+    """Paths in the directories where container runtimes and kubelets usually leave files."""
 
 
 def look() -> Host:
@@ -53,12 +53,12 @@ def look() -> Host:
 
 
 def link(device: str) -> list[str]:
-    """A cluster's link: the routes that lead over it. Empty when there is no such link."""
+    """Return the routes over a cluster's network interface, or an empty list if it does not exist."""
     return [route for route in _lines("ip", "-4", "route", "show", "table", "all") if f"dev {device} " in f"{route} "]
 
 
 def in_host_namespaces(pids: Iterable[int]) -> list[str]:
-    """Those of the processes that share the host's network, mounts or processes."""
+    """Describe each of these processes that shares the host's network, mount or PID namespace."""
     return [
         f"{pid} {kind} {Path(f'/proc/{pid}/cmdline').read_text()}"
         for pid in pids
@@ -68,30 +68,30 @@ def in_host_namespaces(pids: Iterable[int]) -> list[str]:
 
 
 def remains(state: Path, cluster_id: str) -> list[str]:
-    """Everything on this machine that still belongs to the cluster with this state folder and identity."""
-    found = [f"process {path.parent.name}" for path in Path("/proc").glob("[0-9]*/cmdline") if _names(path, state)]
+    """List the processes, mounts, cgroups and files that still belong to a cluster."""
+    found = [f"process {path.parent.name}" for path in Path("/proc").glob("[0-9]*/cmdline") if _mentions(path, state)]
     found += [f"mount {line}" for line in Path("/proc/self/mountinfo").read_text().splitlines() if str(state) in line]
     found += [f"control group {path}" for path in _groups(cluster_id)]
     return found + [f"file {path}" for path in state.rglob("*")]
 
 
 def processes_of(cluster_id: str) -> set[int]:
-    """The host's ids of all processes of a cluster: those in its control groups."""
+    """Return the host PIDs of all processes in a cluster's cgroups."""
     found: set[int] = set()
     for group in _groups(cluster_id):
         for folder, _, _ in os.walk(group):
-            with suppress(OSError):  # A Pod's group may be gone again.
+            with suppress(OSError):  # a Pod's cgroup may disappear during the walk
                 found |= {int(pid) for pid in Path(folder, "cgroup.procs").read_text().split()}
     return found
 
 
 def running(cluster_id: str, program: str) -> set[int]:
-    """The ids of those of them that run a program of this name."""
+    """Return the PIDs of the cluster's processes whose executable is named `program`."""
     return {pid for pid in processes_of(cluster_id) if _program(pid) == program}
 
 
 def kill(pids: set[int]) -> None:
-    """SIGKILL to all of them, and there must be some; one that has ended meanwhile is passed over."""
+    """Send SIGKILL to these processes, ignoring any that have exited. `pids` must not be empty."""
     assert pids
     for pid in pids:
         with suppress(ProcessLookupError):
@@ -106,12 +106,12 @@ def _program(pid: int) -> str:
 
 
 def _groups(cluster_id: str) -> list[Path]:
-    """The cluster's own control group, in the one hierarchy of version 2 or in each of version 1."""
+    """Return the cluster's cgroup directories: one with cgroup v2, or one per hierarchy with v1."""
     root = Path("/sys/fs/cgroup")
     return [path for path in (root / cluster_id, *root.glob(f"*/{cluster_id}")) if path.is_dir()]
 
 
-def _names(cmdline: Path, state: Path) -> bool:
+def _mentions(cmdline: Path, state: Path) -> bool:
     try:
         return str(state).encode() in cmdline.read_bytes()
     except OSError:

@@ -1,4 +1,4 @@
-"""A cluster of a test's own, beside the shared one."""
+"""A separate local cluster for tests that must not disturb the shared one."""
 
 import os
 import signal
@@ -14,12 +14,12 @@ from tests.e2e.harness.environment import CHECKOUT, environment
 from tests.e2e.platform.host import remains
 from tests.e2e.platform.platform import Ran, local, variables
 
-#: When an `up` of it is interrupted, in seconds after its start.
+# The delays after which `local up` is interrupted, in seconds.
 MOMENTS_S = (0.4, 0.8, 1.6, 3.2)
 
 
 class Own:
-    """A cluster beside the shared one; nothing of the two meets."""
+    """A local cluster with its own state directory, isolated from the shared cluster."""
 
     def __init__(self, state: Path) -> None:
         self.state = state
@@ -29,15 +29,15 @@ class Own:
         return local(*arguments, state=self.state)
 
     def up(self) -> Ran:
-        done = self.run("up")
-        assert done.code == 0, done.err
+        result = self.run("up")
+        assert result.code == 0, result.err
         status = self.run("status")
         assert status.code == 0, status.out
-        return done
+        return result
 
     def down(self) -> None:
-        done = self.run("down")
-        assert done.code == 0, done.err
+        result = self.run("down")
+        assert result.code == 0, result.err
 
     @property
     def identity(self) -> str:
@@ -68,7 +68,7 @@ class Own:
 
 @contextmanager
 def owned(folder: Path) -> Generator[Own]:
-    """One that is taken down at the end, and leaves nothing."""
+    """Provide a separate cluster. Afterward, tear it down and assert that nothing remains."""
     cluster = Own(folder / "state")
     yield cluster
     cluster.down()
@@ -76,7 +76,7 @@ def owned(folder: Path) -> Generator[Own]:
 
 
 def interrupt(process: "subprocess.Popen[str]", after_s: float) -> None:
-    """Kill a command and all that it has started."""
+    """Send SIGKILL to a command's process group after `after_s` seconds."""
     time.sleep(after_s)
     os.killpg(process.pid, signal.SIGKILL)
     process.communicate()

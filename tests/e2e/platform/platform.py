@@ -1,4 +1,4 @@
-"""The local platform as its tests see it: the command line, and Pods to try things with."""
+"""Helpers for the platform tests: the `python -m local` CLI, and Valkey Pods for connectivity checks."""
 
 import json
 import os
@@ -20,7 +20,7 @@ READY_TIMEOUT_S = 60.0
 
 @dataclass(frozen=True)
 class Ran:
-    """What `python -m local …` did."""
+    """The exit code, output and duration of a `python -m local` command."""
 
     code: int
     out: str
@@ -29,9 +29,9 @@ class Ran:
 
 
 def local(*arguments: str, state: Path | None = None, timeout_s: float = 240) -> Ran:
-    """Run a command of the platform; on the cluster whose state is kept under `state`, or on the shared one."""
+    """Run `python -m local` on the cluster with the state directory `state`, or on the shared cluster."""
     started = time.monotonic()
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-m", "local", *arguments],
         cwd=CHECKOUT,
         env=variables(state),
@@ -40,7 +40,7 @@ def local(*arguments: str, state: Path | None = None, timeout_s: float = 240) ->
         timeout=timeout_s,
         check=False,
     )
-    return Ran(done.returncode, done.stdout, done.stderr, time.monotonic() - started)
+    return Ran(result.returncode, result.stdout, result.stderr, time.monotonic() - started)
 
 
 def variables(state: Path | None) -> dict[str, str]:
@@ -49,13 +49,13 @@ def variables(state: Path | None) -> dict[str, str]:
 
 @dataclass(frozen=True)
 class Namespace:
-    """A namespace of one test's own."""
+    """A namespace that belongs to one test."""
 
     kube: Kube
     name: str
 
     def server(self, name: str, *, labels: Mapping[str, str] | None = None, **spec: Any) -> Object:
-        """A Pod with a Valkey server on port 6379 and valkey-cli; `spec`: more of its Pod spec. Not waited for."""
+        """Create a Pod with a Valkey server on port 6379, without waiting for it. `spec` extends the Pod spec."""
         container: dict[str, Any] = {
             "name": "server",
             "image": SERVER_IMAGE,
@@ -70,22 +70,22 @@ class Namespace:
         return self.kube.create("pods", self.name, pod)
 
     def ready(self, name: str, timeout_s: float = READY_TIMEOUT_S) -> Object:
-        """The Pod, once it is ready."""
+        """Wait until the Pod is Ready, and return it."""
         return eventually(f"{name} is ready", lambda: self._ready(name), timeout_s=timeout_s)
 
     def address(self, name: str) -> str:
         return self.ready(name)["status"]["podIP"]
 
     def reply(self, pod: str, host: str, *command: str, port: int = 6379) -> str:
-        """What a server answers to a Pod, or the error; SILENCE if there is nothing within two seconds."""
+        """Send a command (default: PING) from `pod` to `host`. Return the reply, the error, or SILENCE after 2 s."""
         cli = ["timeout", "2", "valkey-cli", "-h", host, "-p", str(port), *(command or ("PING",))]
-        done = self.kube.execute_again(self.name, pod, cli)
-        return SILENCE if done.code == 124 else done.out.strip() or done.err.partition("\n")[0]
+        result = self.kube.execute_again(self.name, pod, cli)
+        return SILENCE if result.code == 124 else result.out.strip() or result.err.partition("\n")[0]
 
     def hears(self, answer: str, pod: str, host: str, *command: str) -> None:
-        """A server gives a Pod this answer, within seconds: one try may fail where much is going on."""
-        heard = lambda: self.reply(pod, host, *command) == answer  # noqa: E731
-        eventually(f"{pod} hears {answer} from {host}", heard, timeout_s=15)
+        """Wait until `host` returns `answer` to `pod`. A single attempt may fail under load."""
+        received = lambda: self.reply(pod, host, *command) == answer  # noqa: E731
+        eventually(f"{pod} hears {answer} from {host}", received, timeout_s=15)
 
     def _ready(self, name: str) -> Object | None:
         pod = self.kube.get("pods", self.name, name)
@@ -99,5 +99,5 @@ def node_is_ready(kube: Kube, node: str) -> bool:
 
 
 def process_one(machine: str, state: Path) -> int:
-    """The host's id of a machine's first process."""
+    """Return the host PID of a machine's init process."""
     return json.loads((state / "valkey-local" / "machines" / machine / "pid").read_text())["pid"]

@@ -1,4 +1,4 @@
-"""Control groups for real: in all hierarchies of this host, and in its version 2 hierarchy alone where there is one."""
+"""`CgroupTree` against the real kernel: in all of the host's hierarchies, and in cgroup v2 alone if available."""
 
 import os
 import subprocess
@@ -17,10 +17,10 @@ ROOTS = [root for root in (Path("/sys/fs/cgroup"), Path("/sys/fs/cgroup/unified"
 @pytest.fixture(params=ROOTS, ids=str)
 def tree(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[CgroupTree]:
     monkeypatch.setattr(cgroups, "ROOT", request.param)
-    made = CgroupTree(f"valkey-local-test-{os.getpid()}")
-    yield made
-    made.kill()
-    made.remove()
+    created = CgroupTree(f"valkey-local-test-{os.getpid()}")
+    yield created
+    created.kill()
+    created.remove()
 
 
 def _join(procs: tuple[Path, ...]) -> "subprocess.Popen[bytes]":
@@ -68,7 +68,7 @@ def test_making_and_removing_may_be_repeated(tree: CgroupTree) -> None:
 
 
 def _ticks(pid: int, after_s: float = 0.0) -> int:
-    """What its children, one after the other, have had of the processor; a process that starts many gets on."""
+    """Return the sum of the page fault and CPU counters of a process and its children, which grows while it runs."""
     subprocess.run(["sleep", str(after_s)], check=True)
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return sum(int(field) for field in fields[7:15])

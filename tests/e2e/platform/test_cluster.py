@@ -1,4 +1,4 @@
-"""A cluster in order: its nodes, names, Services, and that a second `up` leaves it alone."""
+"""A healthy local cluster: nodes, DNS, Services, authorization, and the idempotence of `local up`."""
 
 import subprocess
 import sys
@@ -26,14 +26,14 @@ def test_three_nodes_are_ready_in_three_zones(kube: Kube) -> None:
 
 def test_a_second_up_changes_nothing(kube: Kube) -> None:
     before = [item["metadata"]["uid"] for item in kube.request("GET", "/api/v1/nodes")["items"]]
-    done = local("up")
-    assert done.code == 0, done.err
-    assert "repairing" not in done.err
-    assert "recreating" not in done.err
+    result = local("up")
+    assert result.code == 0, result.err
+    assert "repairing" not in result.err
+    assert "recreating" not in result.err
     assert before == [item["metadata"]["uid"] for item in kube.request("GET", "/api/v1/nodes")["items"]]
     assert local("status").code == 0
-    # A few seconds are for a machine that does much else besides.
-    assert done.seconds < 10
+    # The bound allows for a busy machine.
+    assert result.seconds < 10
 
 
 def test_a_pod_finds_others_by_name_and_through_a_service(kube: Kube, namespace: Namespace) -> None:
@@ -52,14 +52,14 @@ def test_a_pod_finds_others_by_name_and_through_a_service(kube: Kube, namespace:
     for near in (1, 2, 3):
         for far in (1, 2, 3):
             name = f"on{far}.peers.{namespace.name}.svc"
-            _answers(namespace, f"on{near}", name)
-            _answers(namespace, f"on{near}", f"{name}.cluster.local")
-        # Also one that is itself behind the Service, which must then reach itself.
+            _await_pong(namespace, f"on{near}", name)
+            _await_pong(namespace, f"on{near}", f"{name}.cluster.local")
+        # Repeat, so that the Service is likely to route the Pod to itself too (hairpin traffic).
         for _ in range(6):
-            _answers(namespace, f"on{near}", f"any.{namespace.name}.svc")
+            _await_pong(namespace, f"on{near}", f"any.{namespace.name}.svc")
 
 
-def _answers(namespace: Namespace, pod: str, host: str) -> None:
+def _await_pong(namespace: Namespace, pod: str, host: str) -> None:
     eventually(f"{pod} reaches {host}", lambda: namespace.reply(pod, host) == "PONG", timeout_s=15)
 
 
@@ -92,17 +92,17 @@ with socket.socket() as client, select.epoll() as news:
 
 
 def test_who_looks_for_a_pod_that_is_gone_is_told_so_once_and_soon(namespace: Namespace) -> None:
-    """Sentinels, which wait for connections as here, were told it over and over: each had a processor busy."""
+    """Check that a connect to an unused Pod IP fails once and fast. Repeated epoll wakeups make Sentinels spin."""
     namespace.server("on1", nodeName="node1")
     pod = namespace.ready("on1")
     network, _, _ = pod["status"]["podIP"].rpartition(".")[0].rpartition(".")
     pid = str(direct.processes(direct.SERVER)[pod["metadata"]["uid"]])
     for node in (1, 2, 3):
-        nobody = f"{network}.{node}.250"
-        command = ["nsenter", "-t", pid, "-n", sys.executable, "-c", _CONNECT, nobody]
-        error, told, seconds = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
+        unused_ip = f"{network}.{node}.250"
+        command = ["nsenter", "-t", pid, "-n", sys.executable, "-c", _CONNECT, unused_ip]
+        error, wakeups, seconds = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
         assert error == "EHOSTUNREACH"
-        assert int(told) < 5
+        assert int(wakeups) < 5
         assert float(seconds) < 1
 
 
@@ -115,15 +115,15 @@ def test_an_account_without_rights_gets_nothing(kube: Kube, namespace: Namespace
             "resourceAttributes": {"namespace": namespace.name, "verb": "get", "resource": "secrets"},
         },
     }
-    answer = kube.request("POST", "/apis/authorization.k8s.io/v1/subjectaccessreviews", review)
-    assert answer["status"]["allowed"] is False
+    response = kube.request("POST", "/apis/authorization.k8s.io/v1/subjectaccessreviews", review)
+    assert response["status"]["allowed"] is False
 
 
 def test_a_node_has_no_rights_on_another(kube: Kube) -> None:
     folder = Path(kube.kubeconfig).parent / "machines" / "node1" / "etc"
     user = yaml.safe_load(Path(kube.kubeconfig).read_text())
     kubelet = ["kubectl", "--kubeconfig", str(folder / "kubelet.kubeconfig")]
-    # The kubelet's own file names an address that only the nodes can reach.
+    # The server address in the kubelet's kubeconfig is reachable only from the nodes.
     kubelet += ["--server", user["clusters"][0]["cluster"]["server"]]
     outcomes = {
         node: subprocess.run(

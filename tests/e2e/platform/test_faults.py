@@ -1,4 +1,4 @@
-"""Faults of nodes and networks, and that each can be undone."""
+"""Injection and repair of node and network faults in the local cluster."""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -11,7 +11,7 @@ pytestmark = pytest.mark.usefixtures("repaired")
 
 
 def _servers(namespace: Namespace) -> dict[int, str]:
-    """A server on each node; their addresses by the number of the node."""
+    """Start a server on each node, and return the addresses by node number."""
     for number in (1, 2, 3):
         namespace.server(f"on{number}", nodeName=f"node{number}")
     return {number: namespace.address(f"on{number}") for number in (1, 2, 3)}
@@ -21,7 +21,7 @@ def test_a_node_that_lost_power_is_gone_at_once_and_comes_back(kube: Kube, names
     addresses = _servers(namespace)
     killed = local("node", "kill", "2")
     assert killed.code == 0, killed.err
-    assert namespace.reply("on1", addresses[2]) == SILENCE  # Not refused: nobody is there to refuse.
+    assert namespace.reply("on1", addresses[2]) == SILENCE  # a timeout, not a refused connection
     namespace.hears("PONG", "on1", addresses[3])
     assert local("status").code == 1
     eventually("the API server notices", lambda: not node_is_ready(kube, "node2"), timeout_s=60)
@@ -30,7 +30,7 @@ def test_a_node_that_lost_power_is_gone_at_once_and_comes_back(kube: Kube, names
     assert started.code == 0, started.err
     assert node_is_ready(kube, "node2")
     assert local("status").code == 0
-    # The Pod is the same one, its container a new one.
+    # The same Pod comes back with a restarted container.
     eventually("its Pod serves again", lambda: namespace.reply("on1", namespace.address("on2")) == "PONG", timeout_s=60)
     pod = kube.get("pods", namespace.name, "on2")
     assert pod is not None
@@ -85,7 +85,7 @@ def test_a_cut_ends_connections_that_were_open(kube: Kube, namespace: Namespace)
 def test_a_cut_in_one_direction(namespace: Namespace) -> None:
     addresses = _servers(namespace)
     assert local("cut", "1", "2", "--one-way").code == 0
-    # Without answers there is no connection in the other direction either; a third one shows who still hears whom.
+    # Dropping replies would also block connections in the other direction, so check the direction in `status`.
     assert namespace.reply("on1", addresses[2]) == SILENCE
     assert "all packets from node2" not in local("status").out
     assert local("heal").code == 0
@@ -121,13 +121,13 @@ def test_an_isolated_node_stays_isolated_when_it_comes_back(kube: Kube, namespac
 def test_up_repairs_every_fault(namespace: Namespace) -> None:
     _servers(namespace)
     for command in (("node", "kill", "1"), ("node", "stop", "2"), ("cut", "2", "3"), ("node", "freeze", "3")):
-        done = local(*command)
-        assert done.code == 0, done.err
+        result = local(*command)
+        assert result.code == 0, result.err
     repaired = local("up")
     assert repaired.code == 0, repaired.err
     assert "recreating" not in repaired.err
     for pod in ("on1", "on2", "on3"):
-        # Up, but its container may still be on its way.
+        # The node is up, but the container may still be starting.
         eventually(f"{pod} serves", lambda name=pod: _serves(namespace, name), timeout_s=60)
     namespace.hears("PONG", "on2", namespace.address("on3"))
 
@@ -146,7 +146,7 @@ def _serves(namespace: Namespace, pod: str) -> bool:
     ],
 )
 def test_what_makes_no_sense_is_refused_in_words(arguments: tuple[str, ...], said: str) -> None:
-    done = local(*arguments)
-    assert done.code in (1, 2)
-    assert said in done.err
-    assert "Traceback" not in done.err
+    result = local(*arguments)
+    assert result.code in (1, 2)
+    assert said in result.err
+    assert "Traceback" not in result.err

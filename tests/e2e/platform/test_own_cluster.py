@@ -1,4 +1,4 @@
-"""A cluster of the test's own that is killed in part or while it is made, and comes back."""
+"""Recovery of a separate local cluster from killed processes and from an interrupted `up` or `down`."""
 
 import os
 import signal
@@ -15,7 +15,7 @@ from tests.e2e.platform.platform import process_one
 
 @pytest.fixture(scope="module")
 def standing(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Own]:
-    """One that tests share which break it and bring it up again."""
+    """Provide a separate cluster that the tests of this module break and restart."""
     with owned(tmp_path_factory.mktemp("standing")) as cluster:
         yield cluster
 

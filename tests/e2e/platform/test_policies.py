@@ -1,4 +1,4 @@
-"""Network policies are enforced on the node, for Pods of the same node and of others."""
+"""NetworkPolicy enforcement for traffic from the same node and from other nodes."""
 
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.platform.platform import Namespace
@@ -7,7 +7,7 @@ BUS = 16379
 
 
 def _reaches(namespace: Namespace, pod: str, address: str, port: int) -> bool:
-    # The bus speaks a protocol of its own, and hangs up on this one: it is there.
+    # The cluster bus closes the connection on a client command, which proves that the port is reachable.
     return namespace.reply(pod, address, port=port) in ("PONG", "Error: Server closed the connection")
 
 
@@ -35,12 +35,12 @@ def test_the_bus_port_is_open_to_the_instance_alone(kube: Kube, namespace: Names
     spec = {"podSelector": {"matchLabels": instance}, "policyTypes": ["Ingress"], "ingress": rules}
     kube.create("networkpolicies", namespace.name, {"metadata": {"name": "sessions"}, "spec": spec})
 
-    for stranger in ("stranger1", "stranger3"):
-        shut_out = lambda pod=stranger: not _reaches(namespace, pod, address, BUS)  # noqa: E731
-        eventually(f"{stranger} is shut out", shut_out, timeout_s=15)
-        _must_reach(namespace, stranger, address, 6379)
+    for outsider in ("stranger1", "stranger3"):
+        shut_out = lambda pod=outsider: not _reaches(namespace, pod, address, BUS)  # noqa: E731
+        eventually(f"{outsider} is shut out", shut_out, timeout_s=15)
+        _must_reach(namespace, outsider, address, 6379)
     _must_reach(namespace, "member2", address, BUS)
-    # A member that comes later is let in; the policy knows it by its labels.
+    # The policy selects by label, so it also admits a member that is created later.
     namespace.server("member3", nodeName="node3", labels=instance, command=cluster)
     namespace.ready("member3")
     _must_reach(namespace, "member3", address, BUS)

@@ -1,4 +1,4 @@
-"""A cluster of the test's own: what it leaves behind, also where it was killed or interrupted."""
+"""Host cleanliness: a local cluster leaves nothing behind, even after a kill or an interruption."""
 
 import pytest
 
@@ -13,14 +13,14 @@ def test_the_host_stays_as_it_is(own: Own) -> None:
     processes = processes_of(own.identity)
     assert len(processes) >= 22
     assert in_host_namespaces(processes) == []
-    # The one link has the routes that come with an address, and no other.
+    # The cluster's interface has only the routes that the kernel adds for its address.
     assert [route.split()[0] for route in link(own.device) if "proto kernel" not in route] == []
     assert len([route for route in link(own.device) if "/30" in route]) == 1
     own.down()
     assert look() == before
     assert link(own.device) == []
     assert own.remains() == []
-    own.down()  # Twice is no error.
+    own.down()  # idempotent
 
 
 def test_down_removes_what_was_killed(own: Own) -> None:
@@ -43,7 +43,7 @@ def test_an_interrupted_up_is_removed_by_down(own: Own, after_s: float) -> None:
 
 def test_two_ups_at_once_make_one_cluster(own: Own) -> None:
     both = [own.start("up") for _ in range(2)]
-    said = [process.communicate(timeout=240)[0] for process in both]
-    assert [process.returncode for process in both] == [0, 0], said
-    assert sum("waiting for it" in text for text in said) == 1, said
-    assert sum("Starting the control plane" in text for text in said) == 1, said
+    outputs = [process.communicate(timeout=240)[0] for process in both]
+    assert [process.returncode for process in both] == [0, 0], outputs
+    assert sum("waiting for it" in text for text in outputs) == 1, outputs
+    assert sum("Starting the control plane" in text for text in outputs) == 1, outputs

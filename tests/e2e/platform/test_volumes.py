@@ -1,4 +1,4 @@
-"""Dynamic volumes: made on the node of the Pod that wants them, kept with it, and removed or retained after it."""
+"""Dynamic volume provisioning: late binding, node affinity, and the Delete and Retain reclaim policies."""
 
 from pathlib import Path
 from typing import Any
@@ -82,6 +82,6 @@ def test_a_retained_volume_keeps_its_data(kube: Kube, namespace: Namespace) -> N
     eventually("the volume is released", released, timeout_s=30)
     (folder,) = _folders(kube, path.rsplit("/", 1)[-1])
     assert (folder / "file").read_text() == "kept\n"
-    # Delete it after all, so that the test leaves nothing.
+    # Clean up the retained volume.
     kube.request("PATCH", path, {"spec": {"persistentVolumeReclaimPolicy": "Delete"}}, "application/merge-patch+json")
     eventually("the folder is gone", lambda: not folder.exists(), timeout_s=30)

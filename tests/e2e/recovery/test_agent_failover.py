@@ -1,6 +1,6 @@
-"""Servers are killed and Pods deleted under a writer, and nobody runs `up`: what was acknowledged and copied stays.
+"""Cluster failover by the agents, without `pulumi up`, after killed servers and deleted Pods under write load.
 
-How long writes stop is measured in `bench/`; here it is only bounded loosely.
+Acknowledged and replicated writes must survive. The write gap has only a loose bound here; `bench/` measures it.
 """
 
 import time
@@ -17,7 +17,7 @@ from tests.e2e.harness.inside import AGENT
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.sandbox import INSTANCE
 
-#: Writes that a primary had acknowledged and not yet sent when it was killed: what is in flight, at one each 5 ms.
+# Acknowledged writes that may be lost when a primary is killed, because replication is asynchronous.
 IN_FLIGHT = 5
 RECOVERY_TIMEOUT_S = 120
 NODE_TIMEOUT_MS = 2000
@@ -26,12 +26,12 @@ SNAPSHOTS = {"config": {"appendonly": "no", "save": "1 1"}, "persistence": {"siz
 
 @dataclass(frozen=True)
 class Watched(Breakable):
-    """A cluster with a client, whose members are killed."""
+    """A `Breakable` cluster with a client Pod."""
 
     client: Client
 
     def healed(self) -> None:
-        """The instance becomes Ready by itself, on every node, and the API server calls all its Pods ready."""
+        """Wait until every node is healthy and every Pod is Ready."""
         eventually("the instance is Ready by itself", self.whole, timeout_s=RECOVERY_TIMEOUT_S)
 
 
@@ -45,7 +45,7 @@ def watched(shared: Callable[..., Formed], kube: Kube) -> Callable[..., Watched]
     return get
 
 
-#: They share a cluster, which has healed when a test ends.
+# These tests share one cluster, and each leaves it healthy.
 PLAIN = pytest.mark.xdist_group("agent_failover")
 
 
@@ -78,7 +78,7 @@ def test_a_killed_primary_is_not_believed_when_it_comes_back(
 
 @PLAIN
 def test_most_primaries_killed_at_once(watched: Callable[..., Watched]) -> None:
-    # No majority votes any more: only what the agents agree on goes on.
+    # Without a majority of primaries Valkey cannot hold an election, so recovery depends on the agents.
     cluster = watched()
     before = cluster.client.write(INSTANCE, 1000)
     with cluster.client.writing(INSTANCE) as record:
@@ -124,7 +124,7 @@ def test_deleted_pods_take_no_data_with_them(watched: Callable[..., Watched], co
     cluster.healed()
     assert cluster.client.lost(INSTANCE, record.acknowledged) == []
 
-    # All at once: primaries stay until new replicas have all they have.
+    # Delete all Pods at once. Each primary delays its shutdown until a new replica has synced.
     with cluster.client.writing(INSTANCE) as during:
         cluster.delete(cluster.nodes())
         time.sleep(12)
@@ -142,7 +142,7 @@ def test_a_frozen_agent_keeps_nobody_from_serving(watched: Callable[..., Watched
     agents[first].freeze()
     with cluster.client.writing(INSTANCE) as record:
         time.sleep(5)
-        # The primary whose agent is frozen dies, too: the others elect, as the server itself does it.
+        # Kill the primary whose agent is frozen. Valkey's own election must still replace it.
         cluster.kill([first])
         time.sleep(10)
     assert record.gap_ms < NODE_TIMEOUT_MS + 6000, record

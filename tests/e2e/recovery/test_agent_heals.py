@@ -1,4 +1,4 @@
-"""Between two runs of pulumi the agents keep an instance as declared: nobody runs `up` here after the first time."""
+"""Self-healing of a cluster by its agents between updates, and the status, Events and labels that they publish."""
 
 import json
 import re
@@ -15,17 +15,17 @@ pytestmark = pytest.mark.xdist_group("agent_heals")
 LEASE_KIND, ROLE = "leases", "valkeyctl/role"
 
 
-#: Within moments on an idle machine, as `bench/` measures; here others work beside it.
+# Generous, because other tests share the CPUs. `bench/` measures the real recovery times.
 RECOVERY_TIMEOUT_S = 90.0
 
 
 def by_itself(kube: Kube, namespace: str, shards: int = 3) -> dict[str, probe.Node]:
-    """The nodes, once they are Ready without anybody's help."""
+    """Wait until the cluster is Ready without a `pulumi up`, and return its nodes."""
     return probe.eventually_ready(kube, namespace, INSTANCE, shards, timeout_s=RECOVERY_TIMEOUT_S)
 
 
 def deleted(kube: Kube, namespace: str, nodes: dict[str, probe.Node], grace_s: int | None) -> dict[str, str]:
-    """Delete all these Pods at once, and return once each has been replaced; their new uids."""
+    """Delete these Pods together, wait until each is recreated, and return the UIDs of all Pods by name."""
     before = {pod["metadata"]["name"]: pod["metadata"]["uid"] for pod in kube.items("pods", namespace)}
     for pod in nodes:
         kube.delete("pods", namespace, pod, grace_s=grace_s)
@@ -38,16 +38,16 @@ def deleted(kube: Kube, namespace: str, nodes: dict[str, probe.Node], grace_s: i
 
 
 def phase(kube: Kube, namespace: str) -> dict[str, str]:
-    """What the status ConfigMap says."""
+    """Return the data of the status ConfigMap."""
     return (kube.get("configmaps", namespace, f"{INSTANCE}-status") or {}).get("data") or {}
 
 
 def told(kube: Kube, namespace: str) -> list[tuple[str, str, str]]:
-    """The instance's Events: type, reason, message."""
+    """Return the type, reason and message of each Event in the namespace."""
     return [(event["type"], event["reason"], event["message"]) for event in kube.items("events", namespace)]
 
 
-# --- all Pods at once -----------------------------------------------------------------------------------------------
+# --- Deletion of all Pods ---
 
 
 def test_all_pods_deleted_at_once_are_formed_anew_without_volumes(formed: Formed, kube: Kube) -> None:
@@ -71,7 +71,7 @@ def test_all_pods_deleted_at_once_keep_ids_and_data_with_volumes(sandbox: Sandbo
     assert client.lost(INSTANCE, written) == []
 
 
-# --- by hand --------------------------------------------------------------------------------------------------------
+# --- Manual changes ---
 
 
 def test_a_replica_detached_by_hand_is_attached_again(formed: Formed, kube: Kube) -> None:
@@ -121,7 +121,7 @@ def test_a_deleted_replica_joins_again(formed: Formed, kube: Kube) -> None:
     assert record.errors == {}
 
 
-# --- what is told, and to whom it leaves the work -------------------------------------------------------------------
+# --- Reporting and lock handoff ---
 
 
 def test_pods_bear_their_roles(formed: Formed, kube: Kube) -> None:

@@ -1,4 +1,4 @@
-"""The agent beside each server: what it is made of, what it may do, and what it takes."""
+"""The agent sidecar: RBAC permissions, hardening, bundle reproducibility, resource usage and restarts."""
 
 import json
 import time
@@ -19,11 +19,11 @@ pytestmark = pytest.mark.xdist_group("agent_shape")
 
 PODS = [f"{INSTANCE}-s{shard}-{ordinal}" for shard in range(3) for ordinal in range(2)]
 MIB = 1 << 20
-"""In the units of /proc: kibibytes."""
-#: What a million turns of a small loop take on a usual machine.
+"""Bytes per mebibyte."""
+# The CPU time of the loop in `slowness` on a typical machine.
 USUAL_S = 0.05
 
-#: Asks the API server, as the agent, what the agent may do.
+# A script that lists the agent's permissions with a SelfSubjectRulesReview.
 ASK = """
 import json, ssl, urllib.request
 folder = "/var/run/secrets/kubernetes.io/serviceaccount"
@@ -37,15 +37,15 @@ request = urllib.request.Request(
 trusted = ssl.create_default_context(cafile=f"{folder}/ca.crt")
 print(urllib.request.urlopen(request, context=trusted, timeout=20).read().decode())
 """
-#: What every account may do: ask about itself.
+# The API groups for self-reviews, which every ServiceAccount may use.
 EVERYBODYS = {"authorization.k8s.io", "authentication.k8s.io"}
 
 
 def in_agent(kube: Kube, formed: Formed, pod: str, script: str) -> str:
-    """What a Python script prints in the agent's container."""
-    done = kube.execute_again(formed.namespace, pod, ["python", "-c", script], container="agent", timeout_s=60)
-    assert done.code == 0, done.err
-    return done.out
+    """Run a Python script in the agent container, and return its output."""
+    result = kube.execute_again(formed.namespace, pod, ["python", "-c", script], container="agent", timeout_s=60)
+    assert result.code == 0, result.err
+    return result.out
 
 
 def status_of(kube: Kube, formed: Formed, pod: str) -> Object:
@@ -60,13 +60,13 @@ def comparable(found: list[dict[str, Any]]) -> set[tuple[Any, ...]]:
 
 
 def test_rights_are_the_named_ones_and_no_others(formed: Formed, kube: Kube) -> None:
-    answer = json.loads(in_agent(kube, formed, PODS[0], ASK))["status"]
-    assert answer["incomplete"] is False
-    found = [rule for rule in answer["resourceRules"] if not EVERYBODYS & set(rule["apiGroups"])]
+    response = json.loads(in_agent(kube, formed, PODS[0], ASK))["status"]
+    assert response["incomplete"] is False
+    found = [rule for rule in response["resourceRules"] if not EVERYBODYS & set(rule["apiGroups"])]
     secret = formed.stack.outputs()[INSTANCE]["secretName"]
     listed = rules(INSTANCE, shards=3, replicas=1, config_map=f"{INSTANCE}-config", secret=secret)
     assert comparable(found) == comparable([dict(rule) for rule in listed])
-    assert {verb for rule in answer["nonResourceRules"] for verb in rule["verbs"]} <= {"get"}
+    assert {verb for rule in response["nonResourceRules"] for verb in rule["verbs"]} <= {"get"}
 
 
 @pytest.mark.parametrize(
@@ -91,11 +91,11 @@ def test_rights_are_the_named_ones_and_no_others(formed: Formed, kube: Kube) -> 
 def test_may_not(formed: Formed, kube: Kube, verb: str, resource: str, name: str) -> None:
     kind, _, part = resource.partition("/")
     plural, _, group = kind.partition(".")
-    place = {"namespace": formed.namespace, "verb": verb, "group": group, "resource": plural, "subresource": part}
+    attributes = {"namespace": formed.namespace, "verb": verb, "group": group, "resource": plural, "subresource": part}
     account = f"system:serviceaccount:{formed.namespace}:{INSTANCE}-agent"
-    review = {"spec": {"user": account, "resourceAttributes": {**place, "name": name}}}
-    answer = kube.request("POST", "/apis/authorization.k8s.io/v1/subjectaccessreviews", review)
-    assert answer["status"]["allowed"] is False
+    review = {"spec": {"user": account, "resourceAttributes": {**attributes, "name": name}}}
+    response = kube.request("POST", "/apis/authorization.k8s.io/v1/subjectaccessreviews", review)
+    assert response["status"]["allowed"] is False
 
 
 @pytest.mark.parametrize("pod", [PODS[0], PODS[5]])
@@ -111,8 +111,8 @@ def test_credentials_are_in_the_agents_container_alone(formed: Formed, kube: Kub
 
 
 def test_is_locked_down(formed: Formed, kube: Kube) -> None:
-    told = in_agent(kube, formed, PODS[1], "print(open('/proc/1/status').read())")
-    facts = {line.partition(":")[0]: line.partition(":")[2].split() for line in told.splitlines()}
+    status = in_agent(kube, formed, PODS[1], "print(open('/proc/1/status').read())")
+    facts = {line.partition(":")[0]: line.partition(":")[2].split() for line in status.splitlines()}
     assert facts["Uid"] == ["999"] * 4
     assert int(facts["CapEff"][0], 16) == 0
     assert facts["NoNewPrivs"] == ["1"]
@@ -129,13 +129,13 @@ def test_is_locked_down(formed: Formed, kube: Kube) -> None:
 
 
 def test_runs_the_same_bytes_that_any_other_machine_would_make(formed: Formed, kube: Kube) -> None:
-    made = build(sources() / "valkeyctl")
+    bundle = build(sources() / "valkeyctl")
     script = "import hashlib; print(hashlib.sha256(open('/opt/agent/agent.pyz', 'rb').read()).hexdigest())"
     for pod in (PODS[0], PODS[5]):
-        assert in_agent(kube, formed, pod, script).strip() == sha256(made.content).hexdigest()
+        assert in_agent(kube, formed, pod, script).strip() == sha256(bundle.content).hexdigest()
         found = kube.get("pods", formed.namespace, pod)
         assert found is not None
-        assert found["metadata"]["annotations"]["valkeyctl/agent"] == made.digest
+        assert found["metadata"]["annotations"]["valkeyctl/agent"] == bundle.digest
 
 
 def test_is_started_before_the_server(formed: Formed, kube: Kube) -> None:
@@ -149,7 +149,7 @@ def test_is_started_before_the_server(formed: Formed, kube: Kube) -> None:
 
 
 def test_takes_little_memory(formed: Formed) -> None:
-    # Pages of the image that all agents of a node map are shared, so each counts its part of them.
+    # Use PSS, because the agents on a node share the mapped pages of their image.
     agents = inside.find(formed.namespace, inside.AGENT)
     assert sorted(agents) == sorted(PODS)
     used = {pod: agent.memory_bytes // MIB for pod, agent in agents.items()}
@@ -157,17 +157,17 @@ def test_takes_little_memory(formed: Formed) -> None:
 
 
 def slowness() -> float:
-    """How much more processor time the same work takes here than on a usual machine; 1 on a quicker one."""
+    """Return how many times slower this CPU is than a typical one, and at least 1."""
     took: list[float] = []
     for _ in range(5):
-        began = time.process_time()
+        started = time.process_time()
         sum(number & 1 for number in range(1_000_000))
-        took.append(time.process_time() - began)
+        took.append(time.process_time() - started)
     return max(1.0, min(took) / USUAL_S)
 
 
 def test_takes_little_processor_time_at_rest(formed: Formed, kube: Kube) -> None:
-    # Until all that is imported late has been.
+    # Wait for lazy imports to finish.
     time.sleep(10)
     script = (
         "import time\n"
@@ -176,8 +176,7 @@ def test_takes_little_processor_time_at_rest(formed: Formed, kube: Kube) -> None
         "    return (int(fields[11]) + int(fields[12])) / 100\n"
         "before = used()\ntime.sleep(20)\nprint(used() - before)\n"
     )
-    # The bar is half of it, and measured in `bench/`: a machine that others work on takes longer for the same, and so
-    # does a slow processor.
+    # The target is half of this bound, and `bench/` measures it. Contention and slow CPUs inflate CPU time.
     assert float(in_agent(kube, formed, PODS[2], script)) <= 0.01 * 20 * slowness()
 
 

@@ -1,4 +1,4 @@
-"""What agents ask of the API server when there is nothing to do."""
+"""The rate of API requests from the agents of a healthy, idle cluster."""
 
 import re
 import time
@@ -15,7 +15,7 @@ from tests.e2e.recovery.test_agent_heals import LEASE_KIND, by_itself
 
 @pytest.fixture
 def counted(formed: Formed, kube: Kube) -> Iterator[str]:
-    """The name under which the API server counts the agents' requests: a FlowSchema of their account alone."""
+    """Create a FlowSchema that matches only the agents' ServiceAccount, and yield its name for the metrics query."""
     name = f"{formed.namespace}-agents"
     path = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas"
     account = {"name": f"{INSTANCE}-agent", "namespace": formed.namespace}
@@ -41,14 +41,14 @@ def counted(formed: Formed, kube: Kube) -> Iterator[str]:
 
 
 def requests(kube: Kube, schema: str) -> float:
-    """How many requests the API server has taken on under a FlowSchema; a watch counts once."""
+    """Return the number of requests dispatched under a FlowSchema. A watch counts once."""
     pattern = rf'^apiserver_flowcontrol_dispatched_requests_total{{.*flow_schema="{re.escape(schema)}".*}} (\S+)$'
     return sum(float(found) for found in re.findall(pattern, kube.text("/metrics"), re.MULTILINE))
 
 
 def test_at_rest_the_agents_hardly_ask_the_api_server(formed: Formed, kube: Kube, counted: str) -> None:
     nodes = formed.sound()
-    # It counts at all: something to heal takes requests.
+    # Control: a repair must increase the counter.
     probe.command(kube, formed.namespace, probe.replica_of(nodes, 1).pod, "CLUSTER RESET SOFT")
     by_itself(kube, formed.namespace)
     eventually("requests are counted", lambda: requests(kube, counted) > 5, timeout_s=60)
@@ -56,8 +56,8 @@ def test_at_rest_the_agents_hardly_ask_the_api_server(formed: Formed, kube: Kube
     time.sleep(15)
     before, seconds = requests(kube, counted), 120
     time.sleep(seconds)
-    each_in_a_minute = (requests(kube, counted) - before) / len(nodes) / (seconds / 60)
-    assert each_in_a_minute <= 2
+    per_agent_per_minute = (requests(kube, counted) - before) / len(nodes) / (seconds / 60)
+    assert per_agent_per_minute <= 2
 
 
 def _holder(kube: Kube, namespace: str) -> str:

@@ -1,4 +1,4 @@
-"""A majority that is lost, and servers of a destroyed instance that take their time to stop."""
+"""Takeover after the loss of most primaries, and redeployment while the old Pods are still terminating."""
 
 from tests.e2e.conftest import Formed
 from tests.e2e.harness import inside, probe
@@ -13,18 +13,20 @@ def test_a_lost_majority_is_told_and_taken_over_from_as_declared(
 ) -> None:
     nodes = formed.sound()
     written = formed.client.write(INSTANCE, 1500)
-    copies = {shard: probe.replica_of(nodes, shard).node_id for shard in (0, 1)}
-    silent = [probe.primary_of(nodes, shard).pod for shard in (0, 1)]
+    replica_ids = {shard: probe.replica_of(nodes, shard).node_id for shard in (0, 1)}
+    frozen_pods = [probe.primary_of(nodes, shard).pod for shard in (0, 1)]
     formed.stack.configure({INSTANCE: unattended(timeoutSeconds=10)})
     formed.stack.up()
-    thaw += [inside.one(formed.namespace, pod, word) for pod in silent for word in (inside.AGENT, inside.SERVER)]
-    # Only what a replica has confirmed is in the copies.
+    thaw += [
+        inside.one(formed.namespace, pod, program) for pod in frozen_pods for program in (inside.AGENT, inside.SERVER)
+    ]
+    # Use WAIT, because only writes that a replica has confirmed survive a takeover.
     with formed.client.writing(INSTANCE, wait=1, most_gap_ms=None) as record:
         for process in thaw:
             process.freeze()
-        told = formed.stack.up(expect=-1)
-        assert "takeover" in told.output
-        assert "Traceback" not in told.output
+        failed = formed.stack.up(expect=-1)
+        assert "takeover" in failed.output
+        assert "Traceback" not in failed.output
 
         formed.stack.configure({INSTANCE: unattended(takeover={"afterSeconds": 10})})
         running = formed.stack.start("up", "--yes", "--skip-preview")
@@ -33,7 +35,7 @@ def test_a_lost_majority_is_told_and_taken_over_from_as_declared(
             process.thaw()
         formed.stack.finish(running)
     after = probe.assert_ready(kube, formed.namespace, INSTANCE)
-    assert {shard: probe.primary_of(after, shard).node_id for shard in (0, 1)} == copies
+    assert {shard: probe.primary_of(after, shard).node_id for shard in (0, 1)} == replica_ids
     assert probe.layout(after) == probe.layout(nodes)
     assert formed.client.lost(INSTANCE, [*written, *record.acknowledged]) == []
     formed.stack.configure({INSTANCE: unattended()})

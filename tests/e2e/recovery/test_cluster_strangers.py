@@ -1,4 +1,4 @@
-"""A member that got into another cluster while it was empty: `up` takes it back, and both go on with their data."""
+"""An empty node that has joined another cluster: `pulumi up` reclaims it, and both clusters keep their data."""
 
 from tests.e2e.harness import dataset, probe
 from tests.e2e.harness.client import PYTHON
@@ -16,7 +16,7 @@ def test_an_empty_member_comes_back_from_another_cluster(sandbox: Sandbox, kube:
     clients = {name: dataset.client_of(sandbox, stack, instance=name, name=f"{name}-client") for name in NAMES}
     written = {name: client.write(name, 300) for name, client in clients.items()}
 
-    # Reset by hand, and met by the other one: nothing but its name says whose it is.
+    # Reset a replica and join it to the other cluster. Only its name still identifies its instance.
     lost = next(node for node in probe.ask(kube, namespace, "two").values() if not node.is_primary)
     other = probe.primary_of(probe.ask(kube, namespace, "one"), 0)
     for name in NAMES:

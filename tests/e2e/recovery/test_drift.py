@@ -1,4 +1,4 @@
-"""Changes by hand: `refresh` shows them, the next `up` heals them, and no key is lost."""
+"""Drift in a cluster and its Kubernetes objects: a refresh detects it, and `pulumi up` reverts it without data loss."""
 
 import pytest
 
@@ -59,7 +59,7 @@ def test_changes_by_hand_are_shown_and_healed(formed: Formed, kube: Kube) -> Non
 
 
 def test_a_change_by_hand_is_healed_by_up_alone(formed: Formed, kube: Kube) -> None:
-    # `options.refresh: always` makes every `up` a reconciliation; nobody has to think of `refresh`.
+    # With `options.refresh: always`, every update refreshes first.
     nodes = formed.sound()
     _replica_elsewhere(kube, formed.namespace, nodes)
     assert formed.stack.up().changes() == {f"SlotAssignment {INSTANCE}": "update"}
@@ -67,7 +67,7 @@ def test_a_change_by_hand_is_healed_by_up_alone(formed: Formed, kube: Kube) -> N
 
 
 def test_up_without_refresh_heals_too(formed: Formed, kube: Kube) -> None:
-    # The topology looks at Valkey itself when it is compared, so equal inputs are not enough to skip it.
+    # The SlotAssignment's diff queries Valkey, so it detects drift even when the inputs are unchanged.
     nodes = formed.sound()
     _slots_deleted(kube, formed.namespace, nodes)
     assert formed.stack.up("--refresh=false").changes() == {f"SlotAssignment {INSTANCE}": "update"}
@@ -75,10 +75,10 @@ def test_up_without_refresh_heals_too(formed: Formed, kube: Kube) -> None:
 
 
 def test_a_budget_patched_with_kubectl_is_put_back(formed: Formed, kube: Kube) -> None:
-    # What kubectl writes belongs to its own field manager: server-side apply calls a conflict what `up` is to put back.
+    # kubectl's field manager now owns the patched fields, so reverting them is a server-side apply conflict.
     formed.sound()
-    declared = _spec(kube, "poddisruptionbudgets", formed.namespace, INSTANCE)
-    assert declared["maxUnavailable"] == 1
+    desired = _spec(kube, "poddisruptionbudgets", formed.namespace, INSTANCE)
+    assert desired["maxUnavailable"] == 1
     patch = '{"spec":{"maxUnavailable":3,"unhealthyPodEvictionPolicy":"IfHealthyBudget"}}'
     kube.by_hand(formed.namespace, "patch", "pdb", INSTANCE, "--type", "merge", "-p", patch)
 
@@ -86,20 +86,20 @@ def test_a_budget_patched_with_kubectl_is_put_back(formed: Formed, kube: Kube) -
     assert shown.changes() == {f"PodDisruptionBudget {INSTANCE}": "update"}, shown.output
     healed = formed.stack.up()
     assert healed.changes() == {f"PodDisruptionBudget {INSTANCE}": "update"}, healed.output
-    assert _spec(kube, "poddisruptionbudgets", formed.namespace, INSTANCE) == declared
+    assert _spec(kube, "poddisruptionbudgets", formed.namespace, INSTANCE) == desired
     formed.stack.up("--expect-no-changes")
 
 
 def test_a_field_that_kubectl_removed_is_put_back(formed: Formed, kube: Kube) -> None:
     formed.sound()
-    declared = _spec(kube, "services", formed.namespace, f"{INSTANCE}-headless")
+    desired = _spec(kube, "services", formed.namespace, f"{INSTANCE}-headless")
     patch = '{"spec":{"publishNotReadyAddresses":null}}'
     kube.by_hand(formed.namespace, "patch", "service", f"{INSTANCE}-headless", "--type", "merge", "-p", patch)
-    assert _spec(kube, "services", formed.namespace, f"{INSTANCE}-headless") != declared
+    assert _spec(kube, "services", formed.namespace, f"{INSTANCE}-headless") != desired
 
     healed = formed.stack.up()
     assert healed.changes() == {f"Service {INSTANCE}-headless": "update"}, healed.output
-    assert _spec(kube, "services", formed.namespace, f"{INSTANCE}-headless") == declared
+    assert _spec(kube, "services", formed.namespace, f"{INSTANCE}-headless") == desired
 
 
 def test_a_shard_scaled_down_by_hand_is_put_back(formed: Formed, kube: Kube) -> None:
@@ -112,8 +112,8 @@ def test_a_shard_scaled_down_by_hand_is_put_back(formed: Formed, kube: Kube) -> 
         lambda: kube.get("pods", formed.namespace, f"{INSTANCE}-s0-1") is None,
         timeout_s=60,
     )
-    told = formed.stack.valkeyctl("status", "-n", formed.namespace)
-    assert f"StatefulSet {INSTANCE}-s0 asks for 1 Pod instead of 2" in told, told
+    status = formed.stack.valkeyctl("status", "-n", formed.namespace)
+    assert f"StatefulSet {INSTANCE}-s0 asks for 1 Pod instead of 2" in status, status
 
     shown = formed.stack.run("preview")
     assert shown.changes() == {f"StatefulSet {INSTANCE}-s0": "update", f"SlotAssignment {INSTANCE}": "update"}, (
@@ -125,7 +125,7 @@ def test_a_shard_scaled_down_by_hand_is_put_back(formed: Formed, kube: Kube) -> 
     )
     probe.assert_ready(kube, formed.namespace, INSTANCE)
     assert formed.client.lost(INSTANCE, written) == []
-    # Nothing else was rolled for it.
+    # No other Pod was replaced.
     for pod, before in others.items():
         after = kube.get("pods", formed.namespace, pod)
         assert before is not None
@@ -134,7 +134,7 @@ def test_a_shard_scaled_down_by_hand_is_put_back(formed: Formed, kube: Kube) -> 
 
 
 def test_what_was_scaled_to_nothing_comes_back_without_a_refresh(formed: Formed, kube: Kube) -> None:
-    """As a pause leaves it whose pulumi was killed: Pulumi's state knows nothing of it."""
+    """Check recovery from the state that a killed pause leaves: zero replicas, unknown to Pulumi's state."""
     formed.sound()
     for shard in range(3):
         kube.by_hand(formed.namespace, "scale", "statefulset", f"{INSTANCE}-s{shard}", "--replicas=0")
@@ -161,9 +161,9 @@ def test_a_label_taken_from_a_pod_is_put_back(formed: Formed, kube: Kube) -> Non
         return not found["metadata"].get("ownerReferences")
 
     eventually("its StatefulSet has let go of it", let_go, timeout_s=60)
-    told = " ".join(formed.stack.valkeyctl("status", "-n", formed.namespace).split())
+    status = " ".join(formed.stack.valkeyctl("status", "-n", formed.namespace).split())
     command = f"kubectl -n {formed.namespace} label --overwrite pod {pod} app.kubernetes.io/instance={INSTANCE}"
-    assert command in told, told
+    assert command in status, status
 
     healed = formed.stack.up()
     assert healed.changes() == {f"SlotAssignment {INSTANCE}": "update"}, healed.output

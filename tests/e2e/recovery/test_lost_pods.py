@@ -1,4 +1,4 @@
-"""Pods that go: the next `up` heals, and what a copy holds stays."""
+"""Deleted Pods and StatefulSets with self-healing off: `pulumi up` repairs the cluster and keeps replicated data."""
 
 import pytest
 from valkey.crc import key_slot as slot_of
@@ -32,7 +32,7 @@ def test_deleted_primary_is_healed(formed: Formed, kube: Kube, grace_s: int | No
     nodes = formed.emptied()
     written = formed.client.write(INSTANCE, 1500)
     gone = probe.primary_of(nodes, 0)
-    # Who is killed hands nothing over: only what the replica has confirmed is sure to be there.
+    # A forced deletion skips the switchover, so only writes that the replica has confirmed are safe.
     with formed.client.writing(INSTANCE, wait=0 if grace_s is None else 1) as record:
         kube.delete("pods", formed.namespace, gone.pod, grace_s=grace_s)
         formed.stack.up()
@@ -71,7 +71,7 @@ def test_deleted_statefulset_is_made_again_around_its_pods(formed: Formed, kube:
 
 
 def test_a_shard_that_lost_every_copy_is_told_and_not_hidden(formed: Formed, kube: Kube) -> None:
-    # Giving its slots to empty nodes would look healthy while a third of the data is gone: a person decides that.
+    # Assigning the slots to empty nodes would hide the loss of a third of the data, so it requires consent.
     nodes = formed.sound()
     written = formed.client.write(INSTANCE, 300)
     kept = [number for number in written if slot_of(f"k{number}".encode()) <= 10921]
@@ -89,7 +89,7 @@ def test_a_shard_that_lost_every_copy_is_told_and_not_hidden(formed: Formed, kub
     held = sum(int(probe.command(kube, formed.namespace, f"{INSTANCE}-s{shard}-0", "DBSIZE")) for shard in (0, 1))
     assert held >= len(kept)
 
-    # A person consents: the shard's slots go to its empty Pods, and the others' data is untouched.
+    # With consent, the slots go to the shard's empty Pods, and the other shards keep their data.
     formed.stack.configure({INSTANCE: unattended(allowDataLoss=True)})
     assert "go on without what is lost, since `allowDataLoss` is set: shard 2" in formed.stack.run("preview").output
     formed.stack.up()

@@ -1,4 +1,4 @@
-"""What `up` does to datasets in the course of their life, each under clients that write: nothing is lost."""
+"""The lifecycle of replication groups without data loss: upgrade, scaling, pause, topology change and Sentinels."""
 
 import json
 import re
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.timeout(900)
 
 
 def objects(kube: Kube, namespace: str) -> dict[str, str]:
-    """The uids of the instances' StatefulSets, claims and Services, without those of Sentinels."""
+    """Return the UIDs of the instances' StatefulSets, PVCs and Services, excluding those of Sentinels."""
     kinds = ("statefulsets", "persistentvolumeclaims", "services")
     found = {
         f"{kind}/{item['metadata']['name']}": item["metadata"]["uid"]
@@ -38,7 +38,7 @@ def objects(kube: Kube, namespace: str) -> dict[str, str]:
     return {name: uid for name, uid in found.items() if "-sentinel" not in name}
 
 
-# --- Pods are replaced ----------------------------------------------------------------------------------------------
+# --- Rolling updates ---
 
 
 def test_an_upgrade_replaces_every_pod_and_loses_nothing(sandbox: Sandbox) -> None:
@@ -48,15 +48,15 @@ def test_an_upgrade_replaces_every_pod_and_loses_nothing(sandbox: Sandbox) -> No
     both.configure(version="9.1")
     both.previewed(r"replace Pods: .*, then the role moves from (?P<former>s0-\d) to s0-\d, then (?P=former)")
     with both.writing():
-        done = both.configured(version="9.1")
+        result = both.configured(version="9.1")
         second = both.ready()
     both.assert_nothing_lost()
     for name, before in first.items():
         assert uids(before).isdisjoint(uids(second[name]))
         assert {server.version[:4] for server in second[name].servers.values()} == {"9.1."}
-        said = [mark.text for mark in done.log.marks if name in mark.text]
-        order = list(dict.fromkeys(re.findall(r"s0-(\d): replace its Pod", "\n".join(said))))
-        assert len(order) == 3, said
+        marks = [mark.text for mark in result.log.marks if name in mark.text]
+        order = list(dict.fromkeys(re.findall(r"s0-(\d): replace its Pod", "\n".join(marks))))
+        assert len(order) == 3, marks
         assert order[-1] == before.primary.pod[-1], "the former primary is the last"
     both.stack.run("preview", "--expect-no-changes")
 
@@ -66,7 +66,7 @@ def test_an_upgrade_replaces_every_pod_and_loses_nothing(sandbox: Sandbox) -> No
     assert "Traceback" not in refused.output
 
 
-# --- more and fewer members, all at once, paused, destroyed ---------------------------------------------------------
+# --- Scaling, Pod deletion, pause and destroy ---
 
 
 def test_members_come_and_go_rest_and_come_back_with_their_volumes(sandbox: Sandbox, kube: Kube) -> None:
@@ -77,13 +77,13 @@ def test_members_come_and_go_rest_and_come_back_with_their_volumes(sandbox: Sand
     with both.writing() as records:
         both.configured(replicas=2, **VOLUMES)
         three = both.with_replicas(2).ready()
-        assert all(uids(seen) < uids(three[name]) for name, seen in first.items()), "no Pod is replaced for it"
+        assert all(uids(observed) < uids(three[name]) for name, observed in first.items()), "no Pod is replaced for it"
     assert all(record.waited_ms < STEADY_MS for record in records), records
     assert not any("ResponseError" in (record.errors or {}) for record in records), "NOREPLICAS, while they come"
     with both.writing():
-        # The role is where it has to leave.
+        # Put the primary on the member that the scale-in removes.
         both.configured(replicas=2, primary=2, **VOLUMES)
-        assert [seen.primary.pod[-1] for seen in both.with_replicas(2).ready().values()] == ["2", "2"]
+        assert [observed.primary.pod[-1] for observed in both.with_replicas(2).ready().values()] == ["2", "2"]
         both.configure(replicas=1, **VOLUMES)
         both.previewed("s0-2")
         both.stack.up(timeout_s=RECOVERY_TIMEOUT_S * 4)
@@ -92,7 +92,7 @@ def test_members_come_and_go_rest_and_come_back_with_their_volumes(sandbox: Sand
     both.assert_nothing_lost()
     both.stack.run("preview", "--expect-no-changes")
 
-    # All at once: the data is on the volumes.
+    # Delete all Pods at once. The data survives on the volumes.
     both.write(500, first=10_000)
     for dataset in both.each:
         dataset.delete([*two[dataset.name].servers, *two[dataset.name].sentinels])
@@ -105,8 +105,8 @@ def test_members_come_and_go_rest_and_come_back_with_their_volumes(sandbox: Sand
     both.stack.up(timeout_s=RECOVERY_TIMEOUT_S * 4)
     assert kube.items("pods", namespace, "app.kubernetes.io/managed-by=pulumi") == []
     assert {output["phase"] for output in both.stack.outputs().values()} == {"Paused"}
-    told = json.loads(both.stack.valkeyctl("status", "-n", namespace, "--exit-code", "--json"))
-    assert [one["phase"] for one in told] == ["Paused", "Paused"]
+    statuses = json.loads(both.stack.valkeyctl("status", "-n", namespace, "--exit-code", "--json"))
+    assert [item["phase"] for item in statuses] == ["Paused", "Paused"]
     both.configured(replicas=1, **VOLUMES)
     both.ready()
     both.assert_nothing_lost()
@@ -119,26 +119,26 @@ def test_members_come_and_go_rest_and_come_back_with_their_volumes(sandbox: Sand
     eventually("the namespace goes", lambda: kube.namespace(namespace) is None, timeout_s=60)
 
 
-# --- another architecture -------------------------------------------------------------------------------------------
+# --- Topology changes ---
 
 
 def test_replica_and_failover_become_each_other_in_place(sandbox: Sandbox, kube: Kube) -> None:
     dataset = make(sandbox, REPLICA, **VOLUMES)
-    before, was = dataset.client.write(service(dataset.rw), 1000), objects(kube, dataset.namespace)
+    before, previous = dataset.client.write(service(dataset.rw), 1000), objects(kube, dataset.namespace)
     with dataset.client.writing(service(dataset.rw)) as there:
         dataset.stack.configure({INSTANCE: small(FAILOVER, **VOLUMES)})
-        seen = dataset.stack.run("preview")
-        assert not [op for op in seen.changes().values() if "replace" in op or "delete" in op], seen.output
+        observed = dataset.stack.run("preview")
+        assert not [op for op in observed.changes().values() if "replace" in op or "delete" in op], observed.output
         dataset.stack.up(timeout_s=RECOVERY_TIMEOUT_S * 4)
         watched = Dataset(sandbox, dataset.stack, dataset.client, FAILOVER, 2, 3)
         watched.ready()
-        kept = {name: uid for name, uid in objects(kube, dataset.namespace).items() if name in was}
-        assert kept == was
+        kept = {name: uid for name, uid in objects(kube, dataset.namespace).items() if name in previous}
+        assert kept == previous
     with dataset.client.writing(service(dataset.rw)) as back:
         dataset.stack.configure({INSTANCE: small(REPLICA, **VOLUMES)})
         dataset.stack.up(timeout_s=RECOVERY_TIMEOUT_S * 4)
         dataset.ready()
-    assert objects(kube, dataset.namespace) == was
+    assert objects(kube, dataset.namespace) == previous
     assert dataset.missing([there, back]) == []
     assert dataset.client.lost(service(dataset.rw), before) == []
     assert kube.items("pods", dataset.namespace, "app.kubernetes.io/name=valkey-sentinel") == []
@@ -148,14 +148,12 @@ def test_replica_and_failover_become_each_other_in_place(sandbox: Sandbox, kube:
     assert f"{INSTANCE} is a replica instance, and cluster is declared" in refused.output
     assert "copy the data" in refused.output
     assert "Traceback" not in refused.output
-    assert objects(kube, dataset.namespace) == was
+    assert objects(kube, dataset.namespace) == previous
 
 
 @pytest.mark.parametrize("way", [[FAILOVER, REPLICA, FAILOVER], [FAILOVER, REPLICA], [REPLICA, FAILOVER]], ids=len)
 def test_a_change_of_the_architecture_that_was_killed_is_ended_or_taken_back(sandbox: Sandbox, way: list[str]) -> None:
-    """Killed as soon as the role has moved, so that the primary and the others have the templates of two architectures,
-    again and again; the last is let through.
-    """
+    """Kill each topology change in `way` except the last at its switchover, which leaves Pods of both topologies."""
     first = REPLICA if way[0] == FAILOVER else FAILOVER
     dataset = make(sandbox, first, **VOLUMES)
     with dataset.client.writing(service(dataset.rw)) as record:
@@ -172,7 +170,7 @@ def test_a_change_of_the_architecture_that_was_killed_is_ended_or_taken_back(san
     assert dataset.missing([record]) == []
 
 
-# --- Sentinels ------------------------------------------------------------------------------------------------------
+# --- Sentinels ---
 
 
 def test_sentinels_come_and_go_and_watch_another_instance_too(sandbox: Sandbox) -> None:
@@ -191,14 +189,14 @@ def test_sentinels_come_and_go_and_watch_another_instance_too(sandbox: Sandbox) 
     assert uids(last) == uids(first)
     assert all(not record.errors for record in records), records
 
-    # Another instance is watched by the same ones: they fail it over, and the first stays as it is.
+    # Add an instance that shares the Sentinels. Its failover must not affect the first instance.
     dataset.stack.change(
         "guest",
         small(FAILOVER, replicas=1, sentinel={"reference": {"name": INSTANCE}, "downAfterMilliseconds": 2000}),
     )
     dataset.stack.up()
-    was = dataset_probe.assert_ready(dataset.kube, dataset.namespace, "guest", replicas=1).primary.pod
-    dataset.kill_server(was)
-    dataset_probe.eventually_moved(dataset.kube, dataset.namespace, "guest", was)
+    before = dataset_probe.assert_ready(dataset.kube, dataset.namespace, "guest", replicas=1).primary.pod
+    dataset.kill_server(before)
+    dataset_probe.eventually_moved(dataset.kube, dataset.namespace, "guest", before)
     dataset_probe.eventually_ready(dataset.kube, dataset.namespace, "guest", replicas=1, timeout_s=RECOVERY_TIMEOUT_S)
     assert uids(dataset.healed()) == uids(first)

@@ -1,4 +1,4 @@
-"""Where neither agents nor Sentinels fail over, `up` does: a preview and a refresh show it, and change nothing."""
+"""Failover by `pulumi up` when automatic failover is off. Preview and refresh report it but change nothing."""
 
 import time
 
@@ -14,26 +14,26 @@ LEFT_TO_UP = {"automaticFailover": False, "agent": {"image": PYTHON, "heal": Fal
 
 
 def test_up_promotes_who_has_most_and_the_others_follow(sandbox: Sandbox, thaw: list[inside.Process]) -> None:
-    """The primary is killed and comes back empty, and one replica has missed what was written last."""
-    made = dataset.make(sandbox, REPLICA, **LEFT_TO_UP)
-    was, rw = made.ready(), service(made.rw)
-    behind, ahead = sorted(replica.pod for replica in was.replicas)
-    written = made.client.write(rw, 500)
-    thaw.append(inside.one(made.namespace, behind, SERVER))
+    """Check promotion by offset: the killed primary restarts empty, and one replica lacks the latest writes."""
+    instance = dataset.make(sandbox, REPLICA, **LEFT_TO_UP)
+    before, rw = instance.ready(), service(instance.rw)
+    behind, ahead = sorted(replica.pod for replica in before.replicas)
+    written = instance.client.write(rw, 500)
+    thaw.append(inside.one(instance.namespace, behind, SERVER))
     thaw[0].freeze()
-    made.client.fill(rw, 20_000, 1000)  # more than lies in connections, from which it would read it later
-    with made.client.writing(rw, wait=1) as record:
+    instance.client.fill(rw, 20_000, 1000)  # overflow the socket buffers, from which the frozen replica could catch up
+    with instance.client.writing(rw, wait=1) as record:
         time.sleep(3)
-    made.kill_server(was.primary.pod)
+    instance.kill_server(before.primary.pod)
     thaw[0].thaw()
     time.sleep(10)
 
-    stack = made.stack
+    stack = instance.stack
     for command in (("refresh", "--yes", "--skip-preview"), ("preview",)):
         assert f"{ahead.removeprefix(f'{INSTANCE}-')}: become the primary" in stack.run(*command).output
     with pytest.raises(StopIteration):
-        made.primary()  # neither of them promotes anybody
+        instance.primary()  # neither command promoted a replica
     stack.up()
-    assert made.ready().primary.pod == ahead
-    assert made.client.lost(rw, [*written, *record.acknowledged]) == []
+    assert instance.ready().primary.pod == ahead
+    assert instance.client.lost(rw, [*written, *record.acknowledged]) == []
     stack.run("preview", "--expect-no-changes")

@@ -1,4 +1,4 @@
-"""Restarts on demand and for a setting, rolls that find no room, and roles that move as declared or to other zones."""
+"""Cluster rollouts (restart token, restart-only settings, upgrade, stuck rollouts) and primary placement."""
 
 from collections import Counter
 from collections.abc import Callable, Iterable
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.timeout(1200)
 
 
 def zones(kube: Kube, namespace: str) -> dict[str, str]:
-    """The zone that each Pod of the instance is in."""
+    """Return the zone of each of the instance's Pods, by Pod name."""
     nodes = {node["metadata"]["name"]: node for node in kube.request("GET", "/api/v1/nodes")["items"]}
     return {
         pod["metadata"]["name"]: nodes[pod["spec"]["nodeName"]]["metadata"]["labels"]["topology.kubernetes.io/zone"]
@@ -34,9 +34,9 @@ def test_roles_move_as_declared_and_come_back_after_an_incident(sandbox: Sandbox
     namespace, client = sandbox.namespace, sandbox.client(stack)
     stack.configure({INSTANCE: small(primaries={0: 1, 2: 1})})
     with client.writing(INSTANCE) as record:
-        done = stack.up()
-    # The provider of dynamic resources is told the stack's config, and so any change of it.
-    assert set(done.changes()) - {"pulumi-python default"} == {f"SlotAssignment {INSTANCE}"}
+        result = stack.up()
+    # The dynamic provider receives the stack config, so it is updated on every config change.
+    assert set(result.changes()) - {"pulumi-python default"} == {f"SlotAssignment {INSTANCE}"}
     nodes = probe.assert_ready(kube, namespace, INSTANCE)
     assert [probe.primary_of(nodes, shard).pod[-1] for shard in range(3)] == ["1", "0", "1"]
     assert client.lost(INSTANCE, record.acknowledged) == []
@@ -47,37 +47,39 @@ def test_roles_move_as_declared_and_come_back_after_an_incident(sandbox: Sandbox
     nodes = probe.assert_ready(kube, namespace, INSTANCE)
     assert [probe.primary_of(nodes, shard).pod[-1] for shard in range(3)] == ["0", "0", "0"]
 
-    # A failover takes a role elsewhere: nothing is wrong with that, and the next `up` takes it back.
+    # After a failover, the next update moves the primary back to ordinal 0.
     probe.command(kube, namespace, f"{INSTANCE}-s1-1", "CLUSTER FAILOVER")
 
     def moved() -> bool:
         return probe.primary_of(probe.ask(kube, namespace, INSTANCE), 1).pod == f"{INSTANCE}-s1-1"
 
     eventually("the role has moved", moved, timeout_s=30)
-    seen = stack.run("preview")
-    assert "s1-0: take the primary's role over from s1-1" in seen.output
+    preview = stack.run("preview")
+    assert "s1-0: take the primary's role over from s1-1" in preview.output
     stack.up()
     nodes = probe.assert_ready(kube, namespace, INSTANCE)
     assert probe.primary_of(nodes, 1).pod == f"{INSTANCE}-s1-0"
 
-    # From where a zone has the most primaries that it can have, they are spread to where it has as few as can be.
-    places = zones(kube, namespace)
+    # Start from the most uneven placement across zones. `spreadPrimaries` must reach the most even one.
+    zone_by_pod = zones(kube, namespace)
 
     def most(ordinals: Iterable[int]) -> int:
-        return max(Counter(places[f"{INSTANCE}-s{shard}-{ordinal}"] for shard, ordinal in enumerate(ordinals)).values())
+        return max(
+            Counter(zone_by_pod[f"{INSTANCE}-s{shard}-{ordinal}"] for shard, ordinal in enumerate(ordinals)).values()
+        )
 
-    ways = sorted(product((0, 1), repeat=3), key=most)
-    assert most(ways[0]) < most(ways[-1]), places
-    stack.configure({INSTANCE: small(primaries=dict(enumerate(ways[-1])))})
+    placements = sorted(product((0, 1), repeat=3), key=most)
+    assert most(placements[0]) < most(placements[-1]), zone_by_pod
+    stack.configure({INSTANCE: small(primaries=dict(enumerate(placements[-1])))})
     stack.up()
     stack.configure({INSTANCE: small(spreadPrimaries=True)})
-    seen = stack.run("preview")
-    assert "to do: s" in seen.output
-    assert "take the primary's role over" in seen.output
+    preview = stack.run("preview")
+    assert "to do: s" in preview.output
+    assert "take the primary's role over" in preview.output
     with client.writing(INSTANCE) as record:
         stack.up()
     nodes = probe.assert_ready(kube, namespace, INSTANCE)
-    assert most(int(probe.primary_of(nodes, shard).pod[-1]) for shard in range(3)) == most(ways[0]), places
+    assert most(int(probe.primary_of(nodes, shard).pod[-1]) for shard in range(3)) == most(placements[0]), zone_by_pod
     assert client.lost(INSTANCE, record.acknowledged) == []
     stack.run("preview", "--expect-no-changes")
 
@@ -101,9 +103,9 @@ def test_a_roll_to_pods_that_find_no_room_stops_at_the_first_and_is_mended(sandb
 def test_a_setting_that_could_not_be_tried_stops_a_roll_at_the_first_and_is_corrected(
     sandbox: Sandbox, kube: Kube
 ) -> None:
-    """Servers of the former version are no judges of it, and none of the new one may be started for it.
+    """Check a bad setting that cannot be validated first, because the version changes and Jobs are forbidden.
 
-    Servers are told it while they run, so that the Pods' template is the same without it.
+    The setting is applied live, so removing it does not change the Pod template.
     """
     stack = sandbox.stack(config=tiny(version="8.1"))
     stack.up()
@@ -116,8 +118,8 @@ def test_a_setting_that_could_not_be_tried_stops_a_roll_at_the_first_and_is_corr
     assert "Failed to configure LOCALE" in failed.output, "the server's own words"
     assert "won't come up again if they restart before this is mended" in failed.output
     assert len(set(uids(kube, namespace).values()) - set(before.values())) == 1, "it stopped at the first"
-    mended = roll(stack, tiny(version="9.1"))
-    assert "replace its Pod, which couldn't start (CrashLoopBackOff)" in mended.output
+    repaired = roll(stack, tiny(version="9.1"))
+    assert "replace its Pod, which couldn't start (CrashLoopBackOff)" in repaired.output
     probe.assert_ready(kube, namespace, INSTANCE, shards=1)
     assert client.lost(INSTANCE, written) == []
 
@@ -127,7 +129,7 @@ def test_an_only_copy_on_a_volume_is_replaced_without_consent(sandbox: Sandbox, 
     stack = sandbox.stack(config=config)
     stack.up()
     before, client = uids(kube, sandbox.namespace), sandbox.client(stack)
-    # Its client doesn't find the only server at another address.
+    # The client cannot rediscover the only server at its new IP address, so do not bound the gap.
     with client.writing(INSTANCE, most_gap_ms=None) as record:
         roll(stack, {**config, "restart": "now"})
         probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1, replicas=0)
@@ -158,10 +160,10 @@ def test_a_setting_that_a_start_needs_replaces_the_pods(shared: Callable[..., Fo
     stack, namespace = formed.stack, formed.namespace
     revisions = current_revisions(kube, namespace)
     stack.configure({INSTANCE: small(config={"tcp-backlog": 300})})
-    seen = stack.run("preview", "--diff").output
-    assert "restart" in seen
-    assert "tcp-backlog" in seen
-    assert "replace Pods of shard 0" in seen
+    preview = stack.run("preview", "--diff").output
+    assert "restart" in preview
+    assert "tcp-backlog" in preview
+    assert "replace Pods of shard 0" in preview
     with formed.client.writing(INSTANCE) as record:
         stack.up(timeout_s=400)
     assert formed.client.lost(INSTANCE, record.acknowledged) == []

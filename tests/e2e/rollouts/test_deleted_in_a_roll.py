@@ -1,4 +1,4 @@
-"""The last copy's Pod is deleted while `up` replaces the other one, without volumes: it goes once its data is safe."""
+"""Deletion of the last copy's Pod during a rollout without volumes. The Pod must stay until its data is replicated."""
 
 import re
 import time
@@ -32,7 +32,7 @@ def test_a_primary_that_is_deleted_in_a_roll_takes_no_data_with_it(sandbox: Sand
     written = client.write(host, 1000)
 
     stack.configure({INSTANCE: {**config, "restart": "now"}})
-    # A cluster's client that has missed where both servers went doesn't find them again.
+    # A cluster client that misses the new addresses of both servers never reconnects, so do not bound the gap.
     with client.writing(host, most_gap_ms=None) as record:
         running = stack.start("up", "--yes", "--skip-preview")
         mark = running.until(lambda mark: "replace its Pod" in mark)

@@ -1,6 +1,6 @@
-"""Pods that are replaced by `up`, roles that move, members that are taken out: under a writer, and nothing is lost.
+"""Rolling updates of a cluster without data loss: order, upgrades, stuck or killed rollouts, and replica removal.
 
-How long writes stop is measured in `bench/`; here it is only bounded loosely.
+The write gap has only a loose bound here; `bench/` measures it.
 """
 
 import re
@@ -14,9 +14,9 @@ from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.program import Result, Stack
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
 
-#: A roll of six Pods, on a machine that runs other tests beside it.
+# The timeout for a rollout of six Pods while other tests share the CPUs.
 ROLL_S = 400
-#: What a failover would take; a handover takes a hundredth of it.
+# About the duration of a failover. A switchover takes about a hundredth of that.
 WRITE_GAP_TIMEOUT_MS = 5000
 #: For the `up` that repairs a stuck rollout while other tests share the CPUs. `bench/` measures the promised 60 s.
 REPAIR_TIMEOUT_S = 120
@@ -32,20 +32,20 @@ def uids(kube: Kube, namespace: str) -> dict[str, str]:
 
 
 def steps(done: Result) -> list[str]:
-    """What a roll did, in its order; each line is shown once while it works, and some of them again at the end."""
+    """Return the rollout steps in the output, in order and without the duplicates in Pulumi's final summary."""
     pattern = r"s\d+-\d+: (?:replace its Pod|take the primary's role over from s\d+-\d+)"
     return list(dict.fromkeys(re.findall(pattern, done.output)))
 
 
 def in_order(lines: list[str]) -> Iterator[str]:
-    """What is wrong with the order of a roll of three shards with a replica each."""
+    """Yield each violation of the rollout order: replica, switchover, old primary, one shard at a time."""
     for shard in range(3):
-        mine = [line for line in lines if line.startswith(f"s{shard}-")]
-        kinds = ["role" if "role over" in line else "replace" for line in mine]
+        shard_lines = [line for line in lines if line.startswith(f"s{shard}-")]
+        kinds = ["role" if "role over" in line else "replace" for line in shard_lines]
         if kinds != ["replace", "role", "replace"]:
-            yield f"shard {shard}: {mine}"
-        elif not mine[0].split(":")[0] == mine[1].split(":")[0] != mine[2].split(":")[0]:
-            yield f"shard {shard}: the replica that is new takes over, and then its former primary goes: {mine}"
+            yield f"shard {shard}: {shard_lines}"
+        elif not shard_lines[0].split(":")[0] == shard_lines[1].split(":")[0] != shard_lines[2].split(":")[0]:
+            yield f"shard {shard}: the replica that is new takes over, and then its former primary goes: {shard_lines}"
     if [line.partition("-")[0] for line in lines] != sorted(line.partition("-")[0] for line in lines):
         yield f"one shard after the other: {lines}"
 
@@ -61,16 +61,16 @@ def test_changed_resources_replace_every_pod_in_order_and_lose_nothing(sandbox: 
     namespace, client = sandbox.namespace, sandbox.client(stack)
     before, written = uids(kube, namespace), client.write(INSTANCE, 1000)
     stack.configure({INSTANCE: small(resources=MORE_MEMORY)})
-    seen = stack.run("preview")
+    preview = stack.run("preview")
     for shard in range(3):
         assert re.search(
-            rf"replace Pods of shard {shard}: s{shard}-\d, then the role moves from s{shard}-\d", seen.output
+            rf"replace Pods of shard {shard}: s{shard}-\d, then the role moves from s{shard}-\d", preview.output
         )
     with client.writing(INSTANCE) as record:
-        done = stack.up(timeout_s=ROLL_S)
+        result = stack.up(timeout_s=ROLL_S)
         probe.assert_ready(kube, namespace, INSTANCE)
     assert record.gap_ms < WRITE_GAP_TIMEOUT_MS, record
-    assert list(in_order(steps(done))) == []
+    assert list(in_order(steps(result))) == []
     after = uids(kube, namespace)
     assert set(after) == set(before)
     assert not set(after.values()) & set(before.values()), "every Pod is a new one"
@@ -84,12 +84,12 @@ def test_an_upgrade_keeps_the_data_and_a_downgrade_is_refused(sandbox: Sandbox, 
     stack = sandbox.stack(config=older)
     stack.up()
     namespace, client = sandbox.namespace, sandbox.client(stack)
-    assert _lines(probe.assert_ready(kube, namespace, INSTANCE, shards=1)) == {"8.1."}
+    assert _minor_versions(probe.assert_ready(kube, namespace, INSTANCE, shards=1)) == {"8.1."}
     assert stack.outputs()[INSTANCE]["serverVersion"].startswith("8.1.")
     written = client.write(INSTANCE, 2000)
     with client.writing(INSTANCE) as record:
         roll(stack, {**config, "version": "9.1"})
-    assert _lines(probe.assert_ready(kube, namespace, INSTANCE, shards=1)) == {"9.1."}
+    assert _minor_versions(probe.assert_ready(kube, namespace, INSTANCE, shards=1)) == {"9.1."}
     assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
     assert stack.outputs()[INSTANCE]["serverVersion"].startswith("9.1.")
 
@@ -101,12 +101,12 @@ def test_an_upgrade_keeps_the_data_and_a_downgrade_is_refused(sandbox: Sandbox, 
     stack.up(expect=-1)
     assert uids(kube, namespace) == before
     sets = kube.items("statefulsets", namespace, f"app.kubernetes.io/instance={INSTANCE}")
-    images = {one["spec"]["template"]["spec"]["containers"][0]["image"] for one in sets}
+    images = {item["spec"]["template"]["spec"]["containers"][0]["image"] for item in sets}
     assert all("9.1" in image for image in images), "nothing was written"
 
 
-def _lines(nodes: dict[str, probe.Node]) -> set[str]:
-    """The lines of versions that they run."""
+def _minor_versions(nodes: dict[str, probe.Node]) -> set[str]:
+    """Return the minor versions that the nodes run, e.g. `{"9.1."}`."""
     return {node.server["valkey_version"][:4] for node in nodes.values()}
 
 
@@ -126,14 +126,14 @@ def test_a_stuck_roll_stops_at_the_first_pod_and_a_corrected_config_mends_it(san
     assert record.errors == {}
     assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
 
-    # Another Pod of another shard is lost meanwhile: a replica, which comes back as stuck as the first.
+    # Delete a replica of another shard too. It is recreated with the same broken image.
     nodes = probe.ask_those_that_answer(kube, namespace, INSTANCE)
     other = next(node.pod for node in nodes.values() if not node.is_primary and node.pod not in replaced)
     kube.delete("pods", namespace, other, grace_s=0)
     eventually("it comes back", lambda: uids(kube, namespace).get(other) not in (None, after[other]), timeout_s=60)
     stack.configure({INSTANCE: tiny(shards=2, resources=MORE_MEMORY)})
-    mended = stack.up(timeout_s=REPAIR_TIMEOUT_S)
-    first = [line for line in mended.output.splitlines() if "replace its Pod" in line][:2]
+    repaired = stack.up(timeout_s=REPAIR_TIMEOUT_S)
+    first = [line for line in repaired.output.splitlines() if "replace its Pod" in line][:2]
     assert all("couldn't start" in line for line in first), first
     probe.assert_ready(kube, namespace, INSTANCE, shards=2)
     assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
@@ -148,8 +148,8 @@ def test_the_only_copies_are_replaced_with_consent_alone(sandbox: Sandbox, kube:
     assert "has the only copy of its shard's data" in refused.output
     assert "allowDataLoss: true" in refused.output
     assert uids(kube, sandbox.namespace) == before
-    done = roll(stack, tiny(replicas=0, restart="now", allowDataLoss=True))
-    assert "the data goes with the Pod" in done.output
+    result = roll(stack, tiny(replicas=0, restart="now", allowDataLoss=True))
+    assert "the data goes with the Pod" in result.output
     probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1, replicas=0)
     assert not set(uids(kube, sandbox.namespace).values()) & set(before.values())
 
@@ -162,8 +162,8 @@ def test_fewer_replicas_never_cut_off_a_primary(sandbox: Sandbox, kube: Kube) ->
     assert probe.primary_of(nodes, 0).pod == f"{INSTANCE}-s0-2"
     written = client.write(INSTANCE, 500)
     stack.configure({INSTANCE: tiny(shards=2, replicas=1)})
-    seen = stack.run("preview")
-    assert "move the role of s0-2, a primary, to a member that stays" in seen.output
+    preview = stack.run("preview")
+    assert "move the role of s0-2, a primary, to a member that stays" in preview.output
     with client.writing(INSTANCE) as record:
         stack.up(timeout_s=ROLL_S)
     nodes = probe.assert_ready(kube, namespace, INSTANCE, shards=2)
@@ -189,13 +189,13 @@ def test_an_upgrade_that_was_killed_is_finished_by_the_next_up(sandbox: Sandbox,
         running.kill()
         stack.cancel()
         stack.up(timeout_s=ROLL_S)
-    assert _lines(probe.assert_ready(kube, namespace, INSTANCE, shards=1)) == {"9.1."}
+    assert _minor_versions(probe.assert_ready(kube, namespace, INSTANCE, shards=1)) == {"9.1."}
     assert not set(uids(kube, namespace).values()) & set(before.values())
     assert client.lost(INSTANCE, record.acknowledged) == []
 
 
 def test_an_upgrade_with_one_more_shard_that_was_killed_can_do_without_the_shard(sandbox: Sandbox, kube: Kube) -> None:
-    """Nobody can take slots back from a newer server: so it gets none before all are upgraded."""
+    """Check that a new shard gets no slots until the upgrade ends, since slots cannot move back to an older version."""
     stack = sandbox.stack(config=tiny(version="8.1"))
     stack.up()
     namespace, client = sandbox.namespace, sandbox.client(stack)
@@ -207,5 +207,5 @@ def test_an_upgrade_with_one_more_shard_that_was_killed_can_do_without_the_shard
         stack.cancel()
         stack.configure({INSTANCE: tiny(version="9.1")})
         stack.up(timeout_s=ROLL_S)
-    assert _lines(probe.assert_ready(kube, namespace, INSTANCE, shards=1)) == {"9.1."}
+    assert _minor_versions(probe.assert_ready(kube, namespace, INSTANCE, shards=1)) == {"9.1."}
     assert client.lost(INSTANCE, record.acknowledged) == []

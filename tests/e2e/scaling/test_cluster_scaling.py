@@ -1,4 +1,4 @@
-"""Slots that move by keys, as on Valkey 8.1, and to a layout in which shards give and take."""
+"""More cluster scaling cases: key-by-key migration, large steps, interrupted scale-in, and an explicit layout."""
 
 from collections.abc import Callable
 
@@ -41,7 +41,7 @@ def test_a_scale_in_that_was_killed_is_finished(sandbox: Sandbox, kube: Kube) ->
 
 
 def test_a_scale_in_outlives_a_primary_that_is_lost_as_it_gives_its_slots_away(sandbox: Sandbox, kube: Kube) -> None:
-    """By keys, which are under way for some seconds."""
+    """Use Valkey 8.1, whose key-by-key migration leaves several seconds in which to delete the source primary."""
     older = {"version": "8.1"}
     stack = sandbox.stack(config=small(shards=4, **older))
     stack.up()
@@ -59,13 +59,13 @@ def test_a_scale_in_outlives_a_primary_that_is_lost_as_it_gives_its_slots_away(s
     assert probe.spread(probe.assert_ready(kube, sandbox.namespace, INSTANCE)) == [5461, 5461, 5462]
     assert gone(kube, sandbox.namespace, 3)
     assert client.lost(INSTANCE, written) == []
-    # What it had acknowledged and not sent to its replica yet is gone with it.
+    # Writes that the primary had acknowledged but not yet replicated are lost.
     assert len(client.lost(INSTANCE, record.acknowledged)) <= IN_FLIGHT
     stack.run("preview", "--expect-no-changes")
 
 
 def test_a_scale_in_that_is_killed_while_it_deletes_is_finished(sandbox: Sandbox, kube: Kube) -> None:
-    """Both ways of dying, one after the other: the shard has left, and parts of it are gone."""
+    """Kill first the provider and then pulumi while they delete the resources of the drained shards."""
     stack = sandbox.stack(config=small(shards=5, replicas=0))
     stack.up()
     client = sandbox.client(stack)
@@ -91,7 +91,7 @@ def test_meets_another_declared_layout(shared: Callable[..., Formed], kube: Kube
     assert "move 5361 slots" in stack.run("preview", "--diff").output
     assert "key by key" in stack.up(timeout_s=SCALED_S).output
     found = probe.layout(probe.assert_ready(kube, formed.namespace, INSTANCE))
-    assert {shard: (min(some), max(some)) for shard, some in found.items()} == {
+    assert {shard: (min(owned), max(owned)) for shard, owned in found.items()} == {
         0: (0, 99),
         1: (100, 10921),
         2: (10922, 16383),

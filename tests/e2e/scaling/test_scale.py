@@ -1,4 +1,4 @@
-"""Shards come and go by `pulumi up`, under a client that writes: the preview says what moves, and nothing is lost."""
+"""Cluster scale-out and scale-in under write load: the preview, minimal slot movement, and interrupted updates."""
 
 import re
 from collections.abc import Callable
@@ -14,9 +14,9 @@ from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
 
 pytestmark = pytest.mark.timeout(900)
-#: How long no write may succeed while slots move: some 0.1 s (`bench/`), where nobody else works beside.
+# A loose bound for the write gap during slot migration. `bench/` measures about 0.1 s on an idle machine.
 WRITE_GAP_TIMEOUT_MS = 10_000
-#: Those that grow share a cluster.
+# The scale-out tests share one cluster.
 OUT = pytest.mark.xdist_group("scale_out")
 
 
@@ -25,12 +25,12 @@ def shards(stack: Stack, number: int, **more: object) -> None:
 
 
 def moved(before: dict[int, frozenset[int]], after: dict[int, frozenset[int]]) -> int:
-    """How many slots have another shard."""
+    """Return the number of slots that changed shards."""
     return sum(len(slots - after.get(shard, frozenset())) for shard, slots in before.items())
 
 
 def gone(kube: Kube, namespace: str, shard: int) -> bool:
-    """Whether the shard is gone from Kubernetes, or goes: its Pods may still be stopping when `up` returns."""
+    """Return whether the shard's StatefulSet is deleted or terminating. Its Pods may outlast `pulumi up`."""
     workload = kube.get("statefulsets", namespace, f"{INSTANCE}-s{shard}")
     return workload is None or bool(workload["metadata"].get("deletionTimestamp"))
 
@@ -40,7 +40,7 @@ def test_scales_out_and_in_under_a_writer(sandbox: Sandbox, kube: Kube) -> None:
 
 
 def scale_out_and_in(sandbox: Sandbox, kube: Kube, version: str) -> None:
-    """From three shards to four and back, with all that is to be said and kept on the way."""
+    """Scale from three shards to four and back, and check the previews, the slot movement and the data."""
     stack = sandbox.stack(config=small(version=version))
     stack.up()
     namespace, client = sandbox.namespace, sandbox.client(stack)
@@ -48,12 +48,12 @@ def scale_out_and_in(sandbox: Sandbox, kube: Kube, version: str) -> None:
     before = probe.layout(probe.assert_ready(kube, namespace, INSTANCE))
 
     shards(stack, 4, version=version)
-    seen = stack.run("preview", "--diff").output
-    assert re.search(r's0\s*: "0-5460" => "0-4095"', seen), seen
+    preview = stack.run("preview", "--diff").output
+    assert re.search(r's0\s*: "0-5460" => "0-4095"', preview), preview
     moving = frozenset(range(4096, 5461)) | frozenset(range(9557, 10922)) | frozenset(range(15018, 16384))
     keys = sum(key_slot(f"k{number}".encode()) in moving for number in written)
-    told = "move 4096 slots: s0 5461 => 4096, s1 5461 => 4096, s2 5462 => 4096, s3 0 => 4096"
-    assert f"to do: {told}; they hold {keys:,} keys, less than 1 MB" in seen
+    summary = "move 4096 slots: s0 5461 => 4096, s1 5461 => 4096, s2 5462 => 4096, s3 0 => 4096"
+    assert f"to do: {summary}; they hold {keys:,} keys, less than 1 MB" in preview
     with client.writing(INSTANCE) as record:
         marks = stack.up().log.marks
         assert any(re.match(r"say SlotAssignment .* 4096 of 4096 slots moved", mark.text) for mark in marks), marks
@@ -62,14 +62,14 @@ def scale_out_and_in(sandbox: Sandbox, kube: Kube, version: str) -> None:
         stack.run("preview", "--expect-no-changes")
 
         shards(stack, 3, version=version)
-        seen = stack.run("preview", "--diff").output
-        assert re.search(r"to do: move 4096 slots: .*, s3 4096 => 0; they hold [\d,]+ keys, ", seen), seen
+        preview = stack.run("preview", "--diff").output
+        assert re.search(r"to do: move 4096 slots: .*, s3 4096 => 0; they hold [\d,]+ keys, ", preview), preview
         stack.up()
     after = probe.layout(probe.assert_ready(kube, namespace, INSTANCE))
     assert moved(more, after) == 4096
     assert sorted(map(len, after.values())) == [5461, 5461, 5462]
     assert gone(kube, namespace, 3)
-    # valkey-py fails over an ASK to a node that it has never heard of; since 9.0 there is none.
+    # valkey-py raises AttributeError on an ASK to an unknown node. Atomic migration (9.0 and later) sends no ASK.
     assert set(record.errors or {}) <= ({"AttributeError"} if version == "8.1" else set())
     assert client.lost(INSTANCE, written) == []
     assert client.lost(INSTANCE, record.acknowledged) == []
@@ -78,15 +78,15 @@ def scale_out_and_in(sandbox: Sandbox, kube: Kube, version: str) -> None:
 
 
 @OUT
-#: A word of the topology's, in the order of an `up` that scales; the last ones come while slots move.
+# `word` is the number of the SlotAssignment message at which to kill. The later ones occur during migration.
 @pytest.mark.parametrize(("word", "refresh", "busy_ms"), [(2, "true", 0), (6, "false", 6000)])
 def test_a_scale_out_that_was_killed_and_reverted_loses_nothing(
     shared: Callable[..., Formed], kube: Kube, word: int, refresh: str, busy_ms: int
 ) -> None:
-    """The inputs are equal again, and yet shards with slots are there: `diff` looks at Valkey, and guards refuse.
+    """Check a revert that restores the old inputs while the new shards already exist and may own slots.
 
-    Once the Pods of those shards are stopped, only the others can tell a guard that they own nothing. One of them is
-    busy just then, for `busy_ms`.
+    The diff must query Valkey, and the ShardGuards must block deletion until the shards are drained. Once their Pods
+    have stopped, only the remaining nodes can confirm that. One of those is paused for `busy_ms` at that moment.
     """
     formed = shared()
     stack, client = formed.stack, formed.client
@@ -102,8 +102,8 @@ def test_a_scale_out_that_was_killed_and_reverted_loses_nothing(
             running.until(lambda mark: f"{INSTANCE}-s4: asks for no Pod any more" in mark)
             probe.command(kube, formed.namespace, busy, f"CLIENT PAUSE {busy_ms} ALL")
         stack.finish(running)
-    if busy_ms:  # a guard that came before the pause hasn't waited for its end
-        eventually(f"{busy} answers", lambda: _answers(kube, formed.namespace, busy) or None, timeout_s=30)
+    if busy_ms:  # the update may have finished before the pause ended
+        eventually(f"{busy} answers", lambda: _responds(kube, formed.namespace, busy) or None, timeout_s=30)
     assert probe.layout(probe.assert_ready(kube, formed.namespace, INSTANCE)) == before
     assert gone(kube, formed.namespace, 3)
     assert gone(kube, formed.namespace, 4)
@@ -116,7 +116,7 @@ def test_a_scale_in_that_was_killed_and_reverted_fills_its_shards_again(sandbox:
 
 
 def stop_a_scale_in(sandbox: Sandbox, kube: Kube, word: int, back_to: int) -> None:
-    """From four shards to three, killed at the topology's `word`, and then another `up` to `back_to` shards."""
+    """Kill a scale-in from four shards to three at SlotAssignment message number `word`, then scale to `back_to`."""
     stack = sandbox.stack(config=small(shards=4))
     stack.up()
     client = sandbox.client(stack)
@@ -141,10 +141,10 @@ def test_a_primary_that_is_killed_while_it_gives_slots_away_delays_and_loses_not
     victim = probe.primary_of(probe.ask(kube, formed.namespace, INSTANCE), 1).pod
     shards(stack, 4)
     running = stack.start("up", "--yes", "--skip-preview")
-    running.until(_said(4))
+    running.until(_nth_message(4))
     kube.delete("pods", formed.namespace, victim, grace_s=0)
     stack.finish(running)
-    # On a slow machine the last slot may have moved before the Pod went, and then nobody waited for it.
+    # On a slow machine the migration may finish before the Pod is deleted, so the update does not wait for it.
     probe.eventually_ready(kube, formed.namespace, INSTANCE, shards=4, timeout_s=60)
     assert client.lost(INSTANCE, written) == []
     shards(stack, 3)
@@ -154,12 +154,12 @@ def test_a_primary_that_is_killed_while_it_gives_slots_away_delays_and_loses_not
 
 @OUT
 def test_a_shard_whose_slots_could_not_be_taken_back_is_kept(shared: Callable[..., Formed], kube: Kube) -> None:
-    """Told to go on after errors, Pulumi deletes what isn't declared any more though the topology has failed."""
+    """Check the ShardGuard with `--continue-on-error`, where Pulumi deletes shards even after a failed drain."""
     formed = shared()
     stack, client = formed.stack, formed.client
     written = client.write(INSTANCE, 1500)
     shards(stack, 4)
-    # Once they are told to, servers move slots by themselves, whoever is killed.
+    # Once started, an atomic slot migration continues on the servers even if pulumi is killed.
     _killed_when(stack, lambda mark: re.search(r"^say SlotAssignment.* move .*slots?.* to s3-", mark) is not None)
     shards(stack, 3)
     with Holding(kube, formed.namespace):
@@ -174,7 +174,7 @@ def test_a_shard_whose_slots_could_not_be_taken_back_is_kept(shared: Callable[..
 
 
 class Holding(Background):
-    """Somebody who holds the instance's Lease, and renews it."""
+    """A competing lock holder that keeps renewing the instance's Lease."""
 
     NAME = "somebody@elsewhere"
 
@@ -194,12 +194,12 @@ class Holding(Background):
         self._kube.patch("leases", self._namespace, INSTANCE, {"spec": spec})
 
 
-def _answers(kube: Kube, namespace: str, pod: str) -> bool:
+def _responds(kube: Kube, namespace: str, pod: str) -> bool:
     return any(node.pod == pod for node in probe.ask_those_that_answer(kube, namespace, INSTANCE).values())
 
 
 def _killed_at(stack: Stack, word: int) -> None:
-    _killed_when(stack, _said(word))
+    _killed_when(stack, _nth_message(word))
 
 
 def _killed_when(stack: Stack, wanted: Callable[[str], bool]) -> None:
@@ -209,7 +209,7 @@ def _killed_when(stack: Stack, wanted: Callable[[str], bool]) -> None:
     stack.cancel()
 
 
-def _said(word: int) -> Callable[[str], bool]:
+def _nth_message(word: int) -> Callable[[str], bool]:
     seen = 0
 
     def wanted(mark: str) -> bool:

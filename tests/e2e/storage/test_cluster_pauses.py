@@ -1,4 +1,4 @@
-"""Pauses that are interrupted, and those of instances that were made paused."""
+"""Interrupted pause and resume, and a cluster that is created paused."""
 
 import re
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.timeout(900)
 
 
 def test_killed_on_the_way_down_and_on_the_way_up_it_is_finished(sandbox: Sandbox, kube: Kube) -> None:
-    # Servers of this line hand over by their agents.
+    # On Valkey 8.1, the agents perform the switchover at shutdown.
     config = tiny(version="8.1", shards=2, **VOLUMES)
     stack = sandbox.stack(config=config)
     stack.up()
@@ -24,7 +24,7 @@ def test_killed_on_the_way_down_and_on_the_way_up_it_is_finished(sandbox: Sandbo
 
     stack.configure({INSTANCE: {**config, "paused": True}})
     _killed(stack, r"end update StatefulSet")
-    # Taken back half way, all of it serves again; so it may be paused once more.
+    # Reverting a partial pause restores service, and the cluster can be paused again.
     stack.configure({INSTANCE: config})
     stack.up(timeout_s=PAUSE_S)
     nodes = probe.assert_ready(kube, namespace, INSTANCE, shards=2)
@@ -57,23 +57,23 @@ def test_made_paused_then_formed_paused_and_destroyed(sandbox: Sandbox, kube: Ku
     stack.up(timeout_s=PAUSE_S)
     assert_paused(stack, kube)
 
-    # A person's Pod that isn't declared is seen, and stopped as carefully.
+    # A manually started Pod is detected, and stopped with the same safety checks.
     kube.patch("statefulsets", sandbox.namespace, f"{INSTANCE}-s0", {"spec": {"replicas": 1}})
-    eventually("it serves", lambda: _answers(kube, sandbox.namespace), timeout_s=60, pause_s=1)
-    seen = stack.up(timeout_s=PAUSE_S)
-    assert "stop the Pod; the data stays on its volume" in seen.output
+    eventually("it serves", lambda: _responds(kube, sandbox.namespace), timeout_s=60, pause_s=1)
+    result = stack.up(timeout_s=PAUSE_S)
+    assert "stop the Pod; the data stays on its volume" in result.output
     assert_paused(stack, kube)
     stack.destroy()
     assert stack.resources() == []
     eventually("the namespace is gone", lambda: kube.namespace(sandbox.namespace) is None, timeout_s=60)
 
 
-def _answers(kube: Kube, namespace: str) -> bool:
+def _responds(kube: Kube, namespace: str) -> bool:
     return bool(probe.ask_those_that_answer(kube, namespace, INSTANCE))
 
 
 def _killed(stack: Stack, pattern: str) -> None:
-    """An `up` that ends by SIGKILL at a moment; the next command may come at once."""
+    """Run `pulumi up`, kill it at the first mark that matches `pattern`, and release the backend lock."""
     running = stack.start("up", "--yes", "--skip-preview")
     running.until(lambda mark: bool(re.match(pattern, mark)), timeout_s=PAUSE_S)
     running.kill()

@@ -1,4 +1,4 @@
-"""What becomes of volumes and instances where a person has to help: lost volumes, a lost state, a mistyped class."""
+"""Storage problems that need operator action: lost Pulumi state, lost volumes, and a mistyped StorageClass."""
 
 import re
 
@@ -8,9 +8,9 @@ from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny, unattended
 
 
 def test_a_stack_whose_state_is_lost_takes_its_instance_back(sandbox: Sandbox, kube: Kube) -> None:
-    """As it is: no Pod is replaced, and the password stays."""
+    """Check that the instance is adopted without replacing a Pod or changing the password."""
     config = unattended(shards=2, allowFewShards=True, persistence={"size": "64Mi"})
-    # The second has a backend of its own, which knows nothing of the instance.
+    # The second stack has its own backend, with no state for the instance.
     first, second = (sandbox.stack("same", config=config) for _ in range(2))
     first.up()
     nodes = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=2)
@@ -40,7 +40,7 @@ def test_what_a_destroyed_cluster_lost_meanwhile_takes_consent(sandbox: Sandbox,
 
 
 def test_storage_that_a_first_up_could_not_get_is_corrected(sandbox: Sandbox, kube: Kube) -> None:
-    """By the command that the refusal shows: Pulumi itself may neither delete nor replace what is protected."""
+    """Run the command that the error suggests, because Pulumi cannot delete or replace protected resources."""
     kept = {"size": "64Mi", "reclaimPolicy": "Retain"}
     mistyped = {**kept, "storageClassName": "mistyped"}
     stack = sandbox.stack(config=tiny(persistence=mistyped, protect=True, timeoutSeconds=15))

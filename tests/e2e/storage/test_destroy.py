@@ -1,4 +1,4 @@
-"""`destroy` ends in any state of the cluster, and leaves nothing but what the retention rules keep."""
+"""`pulumi destroy` from any cluster state, which must remove everything except retained and foreign objects."""
 
 from collections.abc import Callable
 
@@ -26,7 +26,7 @@ def _killed_in_topology(stack: Stack, kube: Kube) -> None:
 
 
 def _taken_apart(stack: Stack, kube: Kube) -> None:
-    """By hand: without its StatefulSet, its Secret and all of its Pods."""
+    """Deploy, then manually delete the StatefulSet, the Secret and all Pods."""
     stack.up()
     kube.delete("statefulsets", stack.namespace, f"{INSTANCE}-s0", orphan=True)
     kube.delete("secrets", stack.namespace, f"{INSTANCE}-auth")
@@ -35,7 +35,7 @@ def _taken_apart(stack: Stack, kube: Kube) -> None:
 
 
 def _orphaned(stack: Stack, kube: Kube) -> None:
-    """Its Pods run on without their StatefulSet."""
+    """Deploy, then delete the StatefulSet and leave its Pods running."""
     stack.up()
     kube.delete("statefulsets", stack.namespace, f"{INSTANCE}-s0", orphan=True)
     eventually("it goes", lambda: not kube.get("statefulsets", stack.namespace, f"{INSTANCE}-s0"), timeout_s=30)
@@ -73,7 +73,7 @@ def test_destroy_leaves_nothing(sandbox: Sandbox, kube: Kube, state: str) -> Non
 
 
 def test_destroy_of_three_shards(sandbox: Sandbox, kube: Kube) -> None:
-    # The guards let their shards go although each still owns slots: the whole instance goes.
+    # The ShardGuards allow deleting shards that own slots when the whole instance is being deleted.
     stack = sandbox.stack(config=small())
     stack.up()
     stack.destroy(timeout_s=DESTROY_TIMEOUT_S)
@@ -120,34 +120,34 @@ def test_retention(sandbox: Sandbox, kube: Kube, policy: str) -> None:
     kept = kube.items("persistentvolumeclaims", sandbox.namespace)
     assert {claim["metadata"]["name"] for claim in kept} == claims
     assert all("deletionTimestamp" not in claim["metadata"] for claim in kept)
-    # The disks hold what only this password opens.
+    # The password Secret is retained together with the volumes.
     may_stay = {f"persistentvolumeclaims/{name}" for name in claims} | {f"secrets/{INSTANCE}-auth"}
     eventually("all but these goes", lambda: _left(kube, sandbox.namespace) <= may_stay, timeout_s=60)
 
 
 def _left(kube: Kube, namespace: str) -> set[str]:
-    """What is in a namespace beside what Kubernetes puts into each, and Events."""
+    """Return the objects in a namespace, except Events and those that Kubernetes generates."""
     usual = {"configmaps/kube-root-ca.crt", "serviceaccounts/default"}
     kinds = [kind for kind in GROUPS if kind not in ("events", "endpoints", "endpointslices", "controllerrevisions")]
     return {f"{kind}/{item['metadata']['name']}" for kind in kinds for item in kube.items(kind, namespace)} - usual
 
 
 def test_what_is_replaced_by_itself_leaves_the_instance_as_it_is(sandbox: Sandbox, kube: Kube) -> None:
-    """`pulumi up --replace` of all of our own resources; and a `destroy` that runs the program still destroys."""
+    """Check that `pulumi up --replace` is harmless, and that `destroy --run-program` still deletes everything."""
     stack = sandbox.stack(config=tiny(replicas=0))
     stack.up()
     client = sandbox.client(stack)
     written = client.write(INSTANCE, 100)
     objects = {kind: kube.items(kind, sandbox.namespace) for kind in ("statefulsets", "secrets", "pods")}
-    ours = [one["urn"] for one in stack.resources() if "dynamic/valkey:" in one["type"]]
+    ours = [item["urn"] for item in stack.resources() if "dynamic/valkey:" in item["type"]]
     replaced = stack.up(*(f"--replace={urn}" for urn in ours))
     assert list(replaced.changes().values()) == ["delete-replaced"] * len(ours)
     stack.up("--expect-no-changes")
     for kind, known in objects.items():
-        now = {one["metadata"]["uid"] for one in kube.items(kind, sandbox.namespace)}
-        assert {one["metadata"]["uid"] for one in known} <= now, kind
-    # Of Kubernetes' objects, which have fixed names, Pulumi would delete what it has just written.
-    services = [one["urn"] for one in stack.resources() if one["type"] == "kubernetes:core/v1:Service"]
+        now = {item["metadata"]["uid"] for item in kube.items(kind, sandbox.namespace)}
+        assert {item["metadata"]["uid"] for item in known} <= now, kind
+    # Kubernetes objects have fixed names, so a create-before-delete replacement would delete the new object.
+    services = [item["urn"] for item in stack.resources() if item["type"] == "kubernetes:core/v1:Service"]
     stack.up(*(f"--replace={urn}" for urn in services))
     assert len(kube.items("services", sandbox.namespace)) == len(services) > 1
     assert client.lost(INSTANCE, written) == []

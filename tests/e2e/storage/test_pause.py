@@ -1,4 +1,4 @@
-"""`paused: true`: no Pod is left, everything else is, and the same members come back with every acknowledged write."""
+"""`paused: true`: all Pods stop, all other objects stay, and the same nodes resume with every acknowledged write."""
 
 import json
 from collections.abc import Mapping
@@ -10,7 +10,7 @@ from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
 
-#: Servers have up to 120 s to stop in; they take a few.
+# Allows for the 120 s termination grace period, although servers normally stop within seconds.
 PAUSE_S = 300
 VOLUMES = {"persistence": {"size": "64Mi"}}
 KEPT = ("persistentvolumeclaims", "services", "secrets", "poddisruptionbudgets", "statefulsets", "configmaps")
@@ -19,9 +19,9 @@ pytestmark = pytest.mark.timeout(900)
 
 
 def ours(kube: Kube, kind: str, namespace: str) -> dict[str, str]:
-    """The instance's objects of a kind, and their uids."""
+    """Return the UIDs of the instance's objects of one kind, by name."""
     found = kube.items(kind, namespace, f"app.kubernetes.io/instance={INSTANCE}")
-    return {one["metadata"]["name"]: one["metadata"]["uid"] for one in found}
+    return {item["metadata"]["name"]: item["metadata"]["uid"] for item in found}
 
 
 def everything(kube: Kube, namespace: str) -> dict[str, dict[str, str]]:
@@ -42,16 +42,16 @@ def phase(kube: Kube, namespace: str) -> str:
 
 
 def assert_paused(stack: Stack, kube: Kube) -> None:
-    """As Kubernetes tells it, as the stack does, and as `status` does."""
+    """Assert that no Pod exists, and that the outputs, the status ConfigMap and `valkeyctl status` report Paused."""
     namespace = stack.namespace
     assert ours(kube, "pods", namespace) == {}
     outputs = stack.outputs()[INSTANCE]
     assert outputs["phase"] == "Paused"
-    assert [(one["type"], one["status"]) for one in outputs["conditions"]] == [("Paused", "True")]
+    assert [(item["type"], item["status"]) for item in outputs["conditions"]] == [("Paused", "True")]
     assert phase(kube, namespace) == "Paused"
-    # It fails the test where its exit code isn't 0.
-    (seen,) = json.loads(stack.valkeyctl("status", "-n", namespace, "--exit-code", "--json"))
-    assert (seen["phase"], seen["members"], seen["todo"], seen["problem"]) == ("Paused", [], [], "")
+    # `valkeyctl` raises on a nonzero exit code.
+    (preview,) = json.loads(stack.valkeyctl("status", "-n", namespace, "--exit-code", "--json"))
+    assert (preview["phase"], preview["members"], preview["todo"], preview["problem"]) == ("Paused", [], [], "")
 
 
 def test_it_stops_keeps_and_comes_back(sandbox: Sandbox, kube: Kube) -> None:
@@ -63,22 +63,22 @@ def test_it_stops_keeps_and_comes_back(sandbox: Sandbox, kube: Kube) -> None:
     written, before, layout = client.write(INSTANCE, 1500), everything(kube, namespace), stack.outputs()[INSTANCE]
 
     stack.configure({INSTANCE: {**config, "paused": True}})
-    seen = stack.run("preview")
-    assert "stop all 4 Pods; the data stays on their 4 volumes" in seen.output
-    assert set(seen.changes().values()) == {"update"}
+    preview = stack.run("preview")
+    assert "stop all 4 Pods; the data stays on their 4 volumes" in preview.output
+    assert set(preview.changes().values()) == {"update"}
     with client.writing(INSTANCE, most_gap_ms=None) as record:
-        done = stack.up(timeout_s=PAUSE_S)
-    assert "all copies are equal: all 4 Pods may stop" in done.output
+        result = stack.up(timeout_s=PAUSE_S)
+    assert "all copies are equal: all 4 Pods may stop" in result.output
     assert record.acknowledged, "it was written to until the end"
     assert_paused(stack, kube)
     assert everything(kube, namespace) == before, "nothing is replaced, and nothing gone"
     assert stack.outputs()[INSTANCE]["layout"] == layout["layout"]
     events = kube.items("events", namespace)
-    assert any((one["reason"], one["involvedObject"]["kind"]) == ("Paused", "StatefulSet") for one in events)
+    assert any((item["reason"], item["involvedObject"]["kind"]) == ("Paused", "StatefulSet") for item in events)
     stack.run("refresh", "--yes", "--skip-preview", "--expect-no-changes")
     stack.run("up", "--yes", "--skip-preview", "--expect-no-changes")
 
-    # What takes servers waits for them; what doesn't is in effect when they come back.
+    # A change that needs running servers is rejected while paused. Other changes take effect on resume.
     stack.configure({INSTANCE: {**config, "paused": True, "shards": 3}})
     refused = stack.run("preview", expect=-1)
     assert "`shards` changes from 2 to 3 while the instance is paused" in refused.output
@@ -93,7 +93,7 @@ def test_it_stops_keeps_and_comes_back(sandbox: Sandbox, kube: Kube) -> None:
     assert probe.layout(after) == probe.layout(nodes)
     assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
     assert everything(kube, namespace) == before
-    told = probe.command(kube, namespace, f"{INSTANCE}-s0-0", "CONFIG GET maxmemory-policy")
-    assert "allkeys-lru" in told
+    reply = probe.command(kube, namespace, f"{INSTANCE}-s0-0", "CONFIG GET maxmemory-policy")
+    assert "allkeys-lru" in reply
     assert "no" in probe.command(kube, namespace, f"{INSTANCE}-s0-0", "CONFIG GET cluster-replica-no-failover").split()
     stack.run("preview", "--expect-no-changes")

@@ -1,4 +1,4 @@
-"""With volumes, members come back with ids and data; a disk that is new, or of a former member, is told apart."""
+"""Persistent volumes: nodes keep their IDs and data across restarts, and empty or stale volumes are detected."""
 
 from tests.e2e.harness import probe
 from tests.e2e.harness.both import make_both
@@ -26,7 +26,7 @@ def test_all_pods_deleted_at_once_keep_ids_and_data(sandbox: Sandbox, kube: Kube
 
 
 def test_datasets_are_destroyed_and_find_their_retained_data(sandbox: Sandbox, kube: Kube) -> None:
-    """Their disks don't tell which of them has the newest: the last primary's, wherever that was."""
+    """Check that the last primary is restored. The volumes alone do not show which has the newest data."""
     both = make_both(sandbox, persistence={"size": "64Mi", "reclaimPolicy": "Retain"})
     both.configured(persistence={"size": "64Mi", "reclaimPolicy": "Retain"}, primary=1)
     both.write(1500)
@@ -34,7 +34,7 @@ def test_datasets_are_destroyed_and_find_their_retained_data(sandbox: Sandbox, k
         dataset.client.remove()
     both.stack.destroy()
     both.stack.up()
-    assert {seen.primary.pod[-1] for seen in both.ready().values()} == {"1"}
+    assert {observed.primary.pod[-1] for observed in both.ready().values()} == {"1"}
     both.with_new_clients().assert_nothing_lost()
 
 
@@ -48,7 +48,7 @@ def test_a_claim_deleted_by_hand_is_made_again_and_filled_by_the_copy(sandbox: S
     claim = f"data-{lost.pod}"
     disk = _uid(kube, sandbox.namespace, claim)
     with client.writing(INSTANCE, wait=1) as record:
-        kube.delete("persistentvolumeclaims", sandbox.namespace, claim)  # goes when nothing uses it any more
+        kube.delete("persistentvolumeclaims", sandbox.namespace, claim)  # deletion completes once no Pod uses the PVC
         kube.delete("pods", sandbox.namespace, lost.pod)
         eventually("its disk is gone", lambda: _uid(kube, sandbox.namespace, claim) != disk, timeout_s=60)
         stack.up()
@@ -73,7 +73,7 @@ def test_disks_kept_by_a_scale_in_are_not_believed_when_they_come_back(sandbox: 
     stack.up()
     probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1)
     assert {pod: _uid(kube, sandbox.namespace, f"data-{pod}") for pod in disks} == disks
-    # What the kept disks hold is old by now: keys that were there have deleted.
+    # Delete all keys, so that the retained volumes hold stale data.
     only = probe.primary_of(probe.ask(kube, sandbox.namespace, INSTANCE), 0)
     probe.command(kube, sandbox.namespace, only.pod, "FLUSHALL")
     written = client.write(INSTANCE, 500)
