@@ -1,1 +1,1 @@
-"""Real agents beside real servers, without Kubernetes."""
+"""Integration tests that run real agent and Valkey processes without Kubernetes."""

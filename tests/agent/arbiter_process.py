@@ -1,8 +1,7 @@
-"""An agent that is nothing but an arbiter: the gate, the watch of the server, the port, and `LeaseFailover`.
+"""A minimal agent that runs only `LeaseFailover`, with a startup gate, the server monitor and the HTTP server.
 
-What a whole agent adds (tales, healing, endpoints, settings) is tested elsewhere. Run as a program, with the
-environment of a Pod, `TEST_KUBECONFIG` and `TEST_MEMBERS` (`s0-0=<where its agent is>=<where its
-server is>,…`).
+The rest of the agent (member status, healing, EndpointSlices, settings) is tested elsewhere. Run this module with a
+Pod's environment plus `TEST_KUBECONFIG` and `TEST_MEMBERS` (`s0-0=<agent address>=<server address>,...`).
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ from valkeyctl.kube.client import Api, connect
 
 
 class Gate:
-    """Lets the server start as a replica, as soon as its container asks."""
+    """A minimal startup gate, which starts the server as a replica on request and serves preStop switchovers."""
 
     def __init__(self, place: Environment, watch: Watch) -> None:
         self.place, self.watch = place, watch
@@ -77,31 +76,31 @@ class Gate:
 
 
 def main() -> None:
-    place, log = read_environment(os.environ), Log()
-    ways = [way.split("=") for way in os.environ["TEST_MEMBERS"].split(",")]
-    agents = {Member(0, int(name.rpartition("-")[2])): at for name, at, _ in ways}
-    members = {Member(0, int(name.rpartition("-")[2])): at for name, _, at in ways}
-    spec = ReplicationSpec(place.instance, len(members) - 1, formed="TEST_FORMED" in os.environ)
-    password = place.secret.read_bytes()
+    environment, log = read_environment(os.environ), Log()
+    entries = [entry.split("=") for entry in os.environ["TEST_MEMBERS"].split(",")]
+    agents = {Member(0, int(name.rpartition("-")[2])): at for name, at, _ in entries}
+    members = {Member(0, int(name.rpartition("-")[2])): at for name, _, at in entries}
+    spec = ReplicationSpec(environment.instance, len(members) - 1, formed="TEST_FORMED" in os.environ)
+    password = environment.secret.read_bytes()
     threads = Threads(log)
     signal.signal(signal.SIGTERM, lambda _number, _frame: threads.stopping.set())
 
     def endpoint_of(member: Member) -> Endpoint:
         address = members[member]
-        return Endpoint(member, pod_name(place.instance, member), address, address, place.client_port)
+        return Endpoint(member, pod_name(environment.instance, member), address, address, environment.client_port)
 
     def api() -> Api:
         return connect(os.environ["TEST_KUBECONFIG"], None)
 
-    watch = Watch(place.address, place.client_port, lambda: (password,), log, DATASET_LOOK)
-    gate = Gate(place, watch)
-    primacy = LeaseFailover(
-        place,
+    watch = Watch(environment.address, environment.client_port, lambda: (password,), log, DATASET_LOOK)
+    gate = Gate(environment, watch)
+    failover = LeaseFailover(
+        environment,
         log,
         duration_s=int(os.environ["VALKEY_AUTOMATIC_FAILOVER"]),
         watch=watch,
         held=lambda: not gate.permitted,
-        connect=lambda: client.connected(place.address, place.client_port, (password,), 1.0),
+        connect=lambda: client.connected(environment.address, environment.client_port, (password,), 1.0),
         passwords=lambda: (password,),
         addresses=lambda: agents,
         endpoint_of=endpoint_of,
@@ -110,17 +109,17 @@ def main() -> None:
         disk_trouble=lambda _state: "",
         loaded=Data,
         api=api,
-        on_change=lambda: log.info("test", f"primary: {primacy.primary}"),
+        on_change=lambda: log.info("test", f"primary: {failover.primary}"),
     )
-    watch.listeners += [gate.listen, primacy.listen]
-    paths = {"/alive": probe(threads.alive), "/started": probe(lambda: (watch.state.serving, "")), **primacy.paths}
-    web = Web(place.address, place.agent_port, paths, log)
+    watch.listeners += [gate.listen, failover.listen]
+    paths = {"/alive": probe(threads.alive), "/started": probe(lambda: (watch.state.serving, "")), **failover.paths}
+    web = Web(environment.address, environment.agent_port, paths, log)
     stopping = threads.stopping
     threads.start("watch", 10.0, lambda beat: watch.run(stopping, beat))
-    threads.start("gate", 10.0, lambda beat: gate.run(primacy, stopping, beat))
-    threads.start("handover", 30.0, lambda beat: gate.answer(primacy, stopping, beat))
+    threads.start("gate", 10.0, lambda beat: gate.run(failover, stopping, beat))
+    threads.start("handover", 30.0, lambda beat: gate.answer(failover, stopping, beat))
     threads.start("web", 10.0, lambda beat: web.run(stopping, beat))
-    threads.start("primacy", 30.0, lambda beat: primacy.run(stopping, beat))
+    threads.start("primacy", 30.0, lambda beat: failover.run(stopping, beat))
     stopping.wait()
     threads.end("primacy", 1.0)
     os._exit(1 if threads.failed else 0)

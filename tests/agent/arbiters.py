@@ -1,7 +1,7 @@
-"""Pods of one dataset whose agents are arbiters, real servers, and a fake API server; each way between can be cut.
+"""A replication group for Lease failover tests: real servers, `arbiter_process` agents and a fake API server.
 
-Every member is reached through an address of its own at which a relay listens, and reaches the API server and the other
-agents through relays of its own: so it can be cut off from any of them, in the middle of what they say.
+Traffic to each server, between the agents and to the API server passes through TCP relays, so a test can partition
+any of these links, even in the middle of a request.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ from valkeyctl.kube.primary_lease import appoint, ensure_primacy, path_of_primac
 CHECKOUT = Path(__file__).resolve().parents[2]
 NAMESPACE, INSTANCE, PASSWORD = "valkey", "sessions", b"let me in"
 DURATION_S = 5
-"""The shortest that is allowed."""
+"""The shortest Lease duration that the product allows."""
 _GUARD = ("setpriv", "--pdeathsig", "KILL") if shutil.which("setpriv") else ()
 _SERVER = '#!/bin/sh\nexec {guard} {server} "$@"\n'
 
 
 class Relay:
-    """Passes on what comes to one address to another. While it is `cut`, nothing passes, and nothing breaks."""
+    """A TCP proxy from `at` to `to`. While `cut` is set, it holds back traffic but keeps connections open."""
 
     def __init__(self, at: tuple[str, int], to: tuple[str, int]) -> None:
         self.to = to
@@ -50,38 +50,38 @@ class Relay:
         threading.Thread(target=self._accept, daemon=True).start()
 
     def close(self) -> None:
-        """End, and break all connections."""
+        """Stop listening and close all connections."""
         with suppress(OSError):
             self._listening.shutdown(socket.SHUT_RDWR)
         self._listening.close()
-        for one in self._open:
+        for item in self._open:
             with suppress(OSError):
-                one.shutdown(socket.SHUT_RDWR)
-            one.close()
+                item.shutdown(socket.SHUT_RDWR)
+            item.close()
 
     def _accept(self) -> None:
         while True:
             try:
-                came, _ = self._listening.accept()
+                incoming, _ = self._listening.accept()
             except OSError:
                 return
-            threading.Thread(target=self._connect, args=(came,), daemon=True).start()
+            threading.Thread(target=self._connect, args=(incoming,), daemon=True).start()
 
     def _connect(self, came: socket.socket) -> None:
         self._open.append(came)
         while self.cut.is_set():
             time.sleep(0.05)
         try:
-            onward = socket.create_connection(self.to, timeout=5)
+            outgoing = socket.create_connection(self.to, timeout=5)
         except OSError:
             came.close()
             return
-        onward.settimeout(None)
-        self._open.append(onward)
-        for one, other in ((came, onward), (onward, came)):
-            threading.Thread(target=self._pass_on, args=(one, other), daemon=True).start()
+        outgoing.settimeout(None)
+        self._open.append(outgoing)
+        for item, other in ((came, outgoing), (outgoing, came)):
+            threading.Thread(target=self._forward, args=(item, other), daemon=True).start()
 
-    def _pass_on(self, one: socket.socket, other: socket.socket) -> None:
+    def _forward(self, one: socket.socket, other: socket.socket) -> None:
         try:
             while data := one.recv(1 << 16):
                 while self.cut.is_set():
@@ -97,7 +97,7 @@ class Relay:
 
 @dataclass
 class Pod:
-    """One member: where it really is (`address`), and where others think that it is (`public`)."""
+    """A simulated Pod. Its server listens on `address`, and the other members reach it through a relay at `public`."""
 
     member: Member
     line: str
@@ -113,7 +113,7 @@ class Pod:
     _kubelet: threading.Thread | None = None
 
     def configure(self) -> None:
-        """Write what the Pod's volumes hold."""
+        """Create the Pod's volumes and write the server's config file."""
         for name in ("config", "run", "run-kept", "data"):
             (self.folder / name).mkdir(exist_ok=True)
         (self.folder / "password").write_bytes(PASSWORD)
@@ -138,7 +138,7 @@ class Pod:
 
     @property
     def environment(self) -> dict[str, str]:
-        """What the Pod template gives to both containers."""
+        """The environment variables that the Pod template gives both containers."""
         return {
             "PATH": os.environ["PATH"],
             "POD_NAME": pod_name(INSTANCE, self.member),
@@ -168,7 +168,7 @@ class Pod:
             )
 
     def start_container(self) -> None:
-        """Start the container, and keep it started until `stop`."""
+        """Start the server container, and restart it whenever it exits until `stop` is called."""
         self.stopped = False
         self._run_container()
         self._kubelet = threading.Thread(target=self._restart, daemon=True)
@@ -191,14 +191,14 @@ class Pod:
                 self._run_container()
 
     def _end_group(self) -> None:
-        """A container's processes end with its first one."""
+        """Kill the container's process group, as the runtime does when a container's main process exits."""
         assert self.container is not None
         with suppress(ProcessLookupError):
             os.killpg(self.container.pid, signal.SIGKILL)
 
     @property
     def server_pid(self) -> int:
-        """The server's process."""
+        """The PID of the server."""
         with self.client() as client:
             return int(client.info("server")["process_id"])
 
@@ -215,7 +215,7 @@ class Pod:
         self.agent.send_signal(number)
 
     def stop(self) -> None:
-        """End everything at once, as power loss would."""
+        """Kill the agent and the container, as a power loss would."""
         self.stopped = True
         if self.agent is not None:
             self.agent.kill()
@@ -227,7 +227,7 @@ class Pod:
             self._kubelet.join()
 
     def client(self, timeout_s: float = 2.0) -> valkey.Valkey:
-        """A client beside the server: no cut keeps it away."""
+        """Return a client that connects directly to the server, unaffected by partitions."""
         return valkey.Valkey(
             host=self.address,
             port=PORT,
@@ -244,7 +244,7 @@ class Pod:
 
 @dataclass
 class Arbiters:
-    """All Pods. A context manager; entering starts them, and returns once there is a primary that all follow."""
+    """All Pods and relays of the group. Entering the context starts them and waits until replication is up."""
 
     line: str
     members: int = 3
@@ -258,8 +258,8 @@ class Arbiters:
     api: FakeApi = field(default_factory=FakeApi)
 
     def __enter__(self) -> Arbiters:
-        everybody = [Member(0, ordinal) for ordinal in range(self.members)]
-        for member in everybody:
+        members = [Member(0, ordinal) for ordinal in range(self.members)]
+        for member in members:
             folder = self.root / str(member)
             folder.mkdir()
             self.pods[member] = Pod(member, self.line, folder, new_address(), new_address(), self.settings)
@@ -267,23 +267,23 @@ class Arbiters:
             self.to_server[member] = self._relay((pod.public, PORT), (pod.address, PORT))
             port = int(self.api.url.rpartition(":")[2])
             self.to_api[member] = self._relay(("127.0.0.1", 0), ("127.0.0.1", port))
-            ways: list[str] = []
-            for other in everybody:
+            entries: list[str] = []
+            for other in members:
                 at = pod.public
                 if other != member:
                     at = new_address()
                     relay = self._relay((at, AGENT_PORT), (self.pods[other].address, AGENT_PORT))
                     self.to_agent[member, other] = relay
-                ways.append(f"{other}={at}={self.pods[other].public}")
+                entries.append(f"{other}={at}={self.pods[other].public}")
             url = f"http://127.0.0.1:{self.to_api[member].at[1]}"
             pod.variables = {
                 "TEST_KUBECONFIG": self.api.kubeconfig.replace(self.api.url, url),
-                "TEST_MEMBERS": ",".join(ways),
+                "TEST_MEMBERS": ",".join(entries),
             }
             pod.configure()
         api = connect(self.api.kubeconfig, None)
         ensure_primacy(api, NAMESPACE, INSTANCE, "acme", duration_s=DURATION_S)
-        appoint(api, NAMESPACE, INSTANCE, everybody[0], candidates=everybody)
+        appoint(api, NAMESPACE, INSTANCE, members[0], candidates=members)
         for pod in self.pods.values():
             pod.start_agent()
             pod.start_container()
@@ -311,21 +311,21 @@ class Arbiters:
         return self.relays[-1]
 
     def isolate(self, member: Member) -> None:
-        """Cut a member's Pod off from everybody else; who is beside it still reaches its server."""
-        for relay in self._around(member):
+        """Partition a member from the other members and the API server. Direct clients still reach its server."""
+        for relay in self._relays_of(member):
             relay.cut.set()
 
     def cut_off(self, member: Member) -> None:
-        """Cut a member's Pod off from the other ones alone: it still reaches the API server."""
-        for relay in self._around(member)[1:]:
+        """Partition a member from the other members, but not from the API server."""
+        for relay in self._relays_of(member)[1:]:
             relay.cut.set()
 
     def join(self, member: Member) -> None:
-        """End that."""
-        for relay in self._around(member):
+        """Heal a member's partition."""
+        for relay in self._relays_of(member):
             relay.cut.clear()
 
-    def _around(self, member: Member) -> list[Relay]:
+    def _relays_of(self, member: Member) -> list[Relay]:
         between = [relay for pair, relay in self.to_agent.items() if member in pair]
         return [self.to_api[member], self.to_server[member], *between]
 
@@ -334,42 +334,41 @@ class Arbiters:
             return dict(client.info("replication"))
 
     def primary(self) -> Member | None:
-        """The one that calls itself so, among those that answer."""
+        """Return the reachable member that reports the primary role, or None. Asserts that there is at most one."""
         found = [member for member in self.pods if self._is_primary(member)]
-        # They are asked one after the other, and the role may have moved on meanwhile: who had it before the last one
-        # did must not have it still.
+        # The queries are sequential, so a switchover between them can show two primaries. Query the earlier ones again.
         found = [member for member in found[:-1] if self._is_primary(member)] + found[-1:]
         assert len(found) < 2, f"{found} are primaries\n{self.logs()}"
         return found[0] if found else None
 
     def _is_primary(self, member: Member) -> bool:
-        """Whether it answers, and calls itself so."""
+        """Return whether the member is reachable and reports the primary role."""
         with suppress(OSError, valkey.ValkeyError):
             return self.role(member)["role"] == "master"
         return False
 
     def settled(self) -> bool:
-        """Whether one is the primary, and all others follow it."""
+        """Return whether there is a primary and all other members have a working replication link to it."""
         primary = self.primary()
         if primary is None:
             return False
         others = [self.role(member) for member in self.pods if member != primary]
         public = self.pods[primary].public
-        return all(one.get("master_host") == public and one.get("master_link_status") == "up" for one in others)
+        return all(item.get("master_host") == public and item.get("master_link_status") == "up" for item in others)
 
     @property
     def holder(self) -> str:
-        """The Pod that the Lease names."""
+        """The name of the Pod that holds the primary Lease."""
         return str(self.api.objects[path_of_primacy(NAMESPACE, INSTANCE)]["spec"]["holderIdentity"]).partition("/")[0]
 
     def eventually(self, holds: Callable[[], object], timeout_s: float = 60.0) -> float:
-        """Return once it holds, after how many seconds."""
-        began_at = time.monotonic()
+        """Wait until `holds` returns true, and return the elapsed seconds. Fails with the logs on timeout."""
+        started_at = time.monotonic()
         while True:
             with suppress(OSError, valkey.ValkeyError):
                 if holds():
-                    return time.monotonic() - began_at
-            assert time.monotonic() - began_at < timeout_s, self.logs()
+                    return time.monotonic() - started_at
+            assert time.monotonic() - started_at < timeout_s, self.logs()
             time.sleep(0.05)
 
     def logs(self) -> str:

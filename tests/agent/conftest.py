@@ -1,4 +1,4 @@
-"""Fixtures of the tests with real agents."""
+"""Fixtures for the agent integration tests."""
 
 from __future__ import annotations
 
@@ -9,5 +9,5 @@ from tests.dataplane.servers import LINES
 
 @pytest.fixture(params=LINES)
 def line(request: pytest.FixtureRequest) -> str:
-    """The release line of the servers: each test that asks for it runs on every supported one."""
+    """Run the test once for each supported Valkey minor version."""
     return str(request.param)

@@ -1,6 +1,6 @@
-"""Pods of a dataset without Kubernetes, but with an API server in this process, and names that are found.
+"""Simulated Pods of a replication group, with real agents and servers and an in-process fake API server.
 
-As `pods`; every process sees a hosts file of the scene's own, since servers of a dataset know one another by name.
+This extends `pods`. Members address each other by hostname, so every process gets the test's own hosts file.
 """
 
 from __future__ import annotations
@@ -43,13 +43,13 @@ INSTANCE = "ds"
 FIRST, SECOND, THIRD = (Member(0, ordinal) for ordinal in range(3))
 PODS = f"/api/v1/namespaces/{NAMESPACE}/pods"
 _VERBS = {"GET": "get", "PUT": "update", "PATCH": "patch", "POST": "create", "DELETE": "delete"}
-#: Has a process see our own hosts file in the place of the machine's.
-_NAMES = 'mount --bind "$0" /etc/hosts && exec "$@"'
+# A shell command that bind-mounts the file `$0` over /etc/hosts and then runs its arguments.
+_MOUNT_HOSTS = 'mount --bind "$0" /etc/hosts && exec "$@"'
 
 
 @dataclass
 class DatasetPod(Pod):
-    """One member of a dataset."""
+    """A simulated Pod of a replication group. `scene` is the group that it belongs to."""
 
     scene: DatasetPods | None = None
 
@@ -89,7 +89,11 @@ class DatasetPod(Pod):
 
 @dataclass
 class DatasetPods(Pods):
-    """All Pods of a dataset. A context manager."""
+    """All Pods of a replication group, as a context manager.
+
+    `declared` is the desired state, `more` holds extra environment variables, and `also` is a hook that `up` calls
+    with the primary.
+    """
 
     declared: DeclaredDataset = field(default_factory=lambda: DeclaredDataset(OWNER, INSTANCE, "replica", 2))
     more: Mapping[str, str] = field(default_factory=dict[str, str])
@@ -98,7 +102,7 @@ class DatasetPods(Pods):
 
     @property
     def environment(self) -> dict[str, str]:
-        """What the Pod template gives to a dataset's containers beside what a cluster's get."""
+        """The environment variables that a replication group's containers get in addition to a cluster's."""
         lease_s = self.declared.automatic_failover_s
         return {
             "VALKEY_ARCHITECTURE": self.declared.architecture,
@@ -108,16 +112,16 @@ class DatasetPods(Pods):
 
     @property
     def wrapping(self) -> tuple[str, ...]:
-        """What a process is started by that is to find the scene's names."""
-        return ("unshare", "--mount", "sh", "-c", _NAMES, str(self.root / "hosts"))
+        """The command prefix that runs a process in a mount namespace with the test's hosts file."""
+        return ("unshare", "--mount", "sh", "-c", _MOUNT_HOSTS, str(self.root / "hosts"))
 
     @property
     def api(self) -> Api:
-        """The API server, as `up` speaks with it."""
+        """A client for the fake API server, with the deployer's credentials."""
         return connect(self.fake.kubeconfig, None)
 
     def prepare(self) -> None:
-        """What `up` makes before there are Pods."""
+        """Create the Kubernetes objects that `pulumi up` creates before any Pod exists."""
         (self.root / "kubeconfig").write_text(self.fake.kubeconfig.replace(_TOKEN, AGENTS_TOKEN))
         (self.root / "hosts").write_text("127.0.0.1 localhost\n")
         api = self.api
@@ -131,20 +135,20 @@ class DatasetPods(Pods):
         self.declare(self.declared)
 
     def declare(self, declared: DeclaredDataset) -> None:
-        """Say what is declared: to the API server, and in the mounts, which is where it comes later."""
+        """Publish the desired state to the API server and to the file that simulates its ConfigMap mount."""
         self.declared = declared
         write_declared_dataset(self.api, NAMESPACE, declared)
         (self.root / KEY).write_text(render_declared_dataset(declared))
 
     def start(self) -> None:
-        """Start all Pods, and return once all servers answer."""
+        """Start all Pods, and wait until their startup probes pass."""
         self.prepare()
         for member in self.spec.members:
             self.begin(member)
         eventually(lambda: all(pod.probe("/started")[0] == 200 for pod in self.pods.values()), self)
 
     def begin(self, member: Member, *, empty: bool = False) -> None:
-        """Start a Pod of this name, at a new address; on the disk of the former one unless that is to be `empty`."""
+        """Start a member's Pod at a new address. It keeps the previous Pod's data unless `empty` is set."""
         folder = self.root / str(member)
         folder.mkdir(exist_ok=True)
         for name in ("run", "run-kept"):
@@ -153,8 +157,8 @@ class DatasetPods(Pods):
             shutil.rmtree(folder / "data", ignore_errors=True)
         pod = DatasetPod(self.spec, member, self.line, folder, new_address(), self.settings, scene=self)
         self.pods[member] = pod
-        names = "".join(f"{one.address} {one.host}\n" for one in self.pods.values())
-        # In its place: processes have this very file before their eyes.
+        names = "".join(f"{item.address} {item.host}\n" for item in self.pods.values())
+        # Write in place, because the processes have this inode bind-mounted.
         (self.root / "hosts").write_text(f"127.0.0.1 localhost\n{names}")
         owners = [{"kind": "StatefulSet", "name": f"{INSTANCE}-s0", "controller": True}]
         running = [{"name": "server", "state": {"running": {}}}]
@@ -169,19 +173,19 @@ class DatasetPods(Pods):
         pod.start()
 
     def take_away(self, member: Member) -> None:
-        """End a Pod at once, as the loss of its node would; the API server still has it."""
+        """Kill a Pod as the loss of its node would. The Pod object stays in the API server."""
         self.pods[member].stop()
 
     def restart_all(self, *, empty: Collection[Member] = ()) -> None:
-        """End all Pods at once, and start them again, those that are `empty` without what is on their disks."""
-        everybody = tuple(self.pods)
-        for member in everybody:
+        """Kill all Pods and start them again. The members in `empty` lose their data."""
+        members = tuple(self.pods)
+        for member in members:
             self.take_away(member)
-        for member in everybody:
+        for member in members:
             self.begin(member, empty=member in empty)
 
     def up(self, *, deadline_s: float = 60) -> ReplicationView:
-        """What `up` does: declare, and bring it about under the Lease."""
+        """Simulate `pulumi up`: take the lock, reconcile, and publish the status and the EndpointSlices."""
         with hold(self.api, NAMESPACE, INSTANCE, owner=OWNER, purpose="up of test") as lease:
             write_declared_dataset(self.api, NAMESPACE, self.declared)
             spec = self.data_spec
@@ -191,10 +195,10 @@ class DatasetPods(Pods):
             self.declare(replace(self.declared, formed=True))
             primary = next(node.endpoint for node in view.nodes.values() if node.upstream is None)
             self.also(primary.member)
-            seen = InstanceStatus(phase="Ready", primaries={"s0": primary.pod}, formed=True)
-            write_seen(self.api, NAMESPACE, INSTANCE, seen)
+            status = InstanceStatus(phase="Ready", primaries={"s0": primary.pod}, formed=True)
+            write_seen(self.api, NAMESPACE, INSTANCE, status)
             others = [node.endpoint for node in view.nodes.values() if node.upstream is not None]
-            for _ in range(5):  # the agents may be at it as well
+            for _ in range(5):  # the agents may write concurrently
                 with suppress(ApiConflict):
                     write_endpoints(self.api, NAMESPACE, INSTANCE, wanted(primary, others))
                     break
@@ -202,79 +206,82 @@ class DatasetPods(Pods):
 
     @property
     def servers(self) -> Mapping[Member, Pod]:
-        """For `tests.dataplane.datasets.Writer`."""
+        """The Pods by member, under the name that `tests.dataplane.datasets.Writer` expects."""
         return self.pods
 
     @property
     def data_spec(self) -> ReplicationSpec:
-        """What `up` brings about."""
+        """The spec that `up` reconciles toward."""
         return ReplicationSpec(INSTANCE, self.declared.replicas, formed=self.declared.formed)
 
     def connected(self, member: Member) -> Link:
-        """A client's connection to a server, which it keeps as long as the server does."""
+        """Open a connection to a server that does not reconnect, so that a test can detect a disconnect."""
         return connected(self.pods[member].address, PORT, (PASSWORD,), 5.0)
 
     def rw(self) -> tuple[str, ...]:
-        """The Pods to which writers are led."""
-        return self._behind(primary_service_name(INSTANCE))
+        """Return the Pods in the EndpointSlice of the `-rw` Service."""
+        return self._endpoint_pods(primary_service_name(INSTANCE))
 
     def ro(self) -> tuple[str, ...]:
-        """The Pods to which readers are led."""
-        return self._behind(replicas_service_name(INSTANCE))
+        """Return the Pods in the EndpointSlice of the `-ro` Service."""
+        return self._endpoint_pods(replicas_service_name(INSTANCE))
 
     def addresses_behind_rw(self) -> tuple[str, ...]:
-        """Where writers are led."""
+        """Return the addresses in the EndpointSlice of the `-rw` Service."""
         entries: list[Any] = self.fake.objects[slice_path(NAMESPACE, primary_service_name(INSTANCE))]["endpoints"]
         return tuple(str(entry["addresses"][0]) for entry in entries)
 
     def asked_without_right(self) -> set[tuple[str, str]]:
-        """What the agents have asked the API server for that their Role doesn't grant, as (verb, path)."""
+        """Return the agents' API requests that their RBAC Role does not permit, as (verb, path)."""
         granted = dataset_rules(
             INSTANCE,
             replicas=self.declared.replicas,
             config_map=f"{INSTANCE}-config",
             secret=f"{INSTANCE}-auth",
         )
-        asked = zip(self.fake.seen, self.fake.headers, strict=True)
-        theirs = {one for one, headers in asked if AGENTS_TOKEN in headers.get("authorization", "")}
-        return {one for one in map(_request, theirs) if not _is_granted(one, granted)}
+        requests = zip(self.fake.seen, self.fake.headers, strict=True)
+        agent_requests = {item for item, headers in requests if AGENTS_TOKEN in headers.get("authorization", "")}
+        return {item for item in map(_request, agent_requests) if not _is_granted(item, granted)}
 
     def empty_the_slices(self) -> None:
-        """By hand: nobody is behind the Services any more."""
+        """Remove all endpoints from both EndpointSlices, as a manual edit would."""
         for service in (primary_service_name(INSTANCE), replicas_service_name(INSTANCE)):
             self.api.merge(slice_path(NAMESPACE, service), {"endpoints": []})
 
     def delete_the_slices(self) -> None:
-        """By hand, and the Lease of who heals with them."""
+        """Delete both EndpointSlices and the reconcile lock's Lease."""
         for service in (primary_service_name(INSTANCE), replicas_service_name(INSTANCE)):
             self.api.delete(slice_path(NAMESPACE, service))
         self.api.delete(path_of("coordination.k8s.io/v1", "leases", NAMESPACE, INSTANCE))
 
     def label(self, member: Member) -> str | None:
-        """The role that a Pod's label says."""
+        """Return the role label of a member's Pod, or None."""
         labels: dict[str, str] = self.fake.objects[f"{PODS}/{self.pods[member].name}"]["metadata"].get("labels") or {}
         return labels.get(ROLE_LABEL)
 
-    def _behind(self, service: str) -> tuple[str, ...]:
+    def _endpoint_pods(self, service: str) -> tuple[str, ...]:
         known = self.fake.objects.get(slice_path(NAMESPACE, service))
         return () if known is None else members_in(known)
 
     def ask(self, member: Member, *command: str | int) -> object:
-        """One command to a member's server, also to one that has just lost the role."""
-        return _though_sent_away(partial(super().ask, member, *command))
+        """Send a command to a member's server, and retry if a demotion closes the connection."""
+        return _retry_on_disconnect(partial(super().ask, member, *command))
 
     def info(self, member: Member) -> dict[str, str]:
-        """What a server says of its replication."""
+        """Return the fields of a server's `INFO replication`."""
         text = str(self.ask(member, "INFO", "replication"))
         pairs = (line.partition(":") for line in text.splitlines())
         return {name: value for name, _, value in pairs}
 
     def primaries(self) -> list[Member]:
-        """The members that call themselves the primary."""
+        """Return the running members that report the primary role."""
         return [m for m, pod in self.pods.items() if not pod.stopped and self.info(m)["role"] == "master"]
 
     def settled(self, primary: Member | None = None) -> bool:
-        """Whether there is one primary (this one), all others follow it in sync, and clients are led to it."""
+        """Return whether there is one primary, all replicas are linked to it, and both Services route correctly.
+
+        If `primary` is given, it must be that member.
+        """
         found = self.primaries()
         running = [member for member, pod in self.pods.items() if not pod.stopped]
         if len(found) != 1 or (primary is not None and found != [primary]):
@@ -282,16 +289,16 @@ class DatasetPods(Pods):
         others = [member for member in running if member != found[0]]
         host = self.pods[found[0]].host
         for member in others:
-            told = self.info(member)
-            # One that has become a primary since it was asked says nothing of these.
-            if told.get("master_host") != host or told.get("master_link_status") != "up":
+            info = self.info(member)
+            # These fields are missing if the member was promoted after the first query.
+            if info.get("master_host") != host or info.get("master_link_status") != "up":
                 return False
         names = [self.pods[found[0]].name]
         readers = sorted(self.pods[member].name for member in others) or names
         return list(self.rw()) == names and sorted(self.ro()) == readers
 
     def fill(self, count: int = 50) -> dict[str, str]:
-        """Write keys to the primary, acknowledged by its replicas."""
+        """Write `count` keys to the primary, wait until its replicas confirm them, and return them."""
         keys = {f"key {number}": f"value {number}" for number in range(count)}
         primary = self.primaries()[0]
         with self.client(primary) as client:
@@ -302,8 +309,8 @@ class DatasetPods(Pods):
         return keys
 
     def held_by(self, member: Member, keys: Mapping[str, str]) -> bool:
-        """Whether a member has all these keys."""
-        return _though_sent_away(partial(self._holds, member, keys))
+        """Return whether a member has all these keys and values."""
+        return _retry_on_disconnect(partial(self._holds, member, keys))
 
     def _holds(self, member: Member, keys: Mapping[str, str]) -> bool:
         with self.client(member) as client:
@@ -314,9 +321,10 @@ class DatasetPods(Pods):
         self.fake.close()
 
 
-def _though_sent_away(talk: Callable[[], Answer]) -> Answer:
-    """A former primary's clients are sent away, and so is a test that speaks to it just then: by the server, and twice
-    by its agent.
+def _retry_on_disconnect(talk: Callable[[], Answer]) -> Answer:
+    """Call `talk`, and retry up to three times if the connection is closed.
+
+    A demoted primary's clients are disconnected once by the server and twice by its agent.
     """
     for _ in range(3):
         with suppress(valkey.ConnectionError):
@@ -325,7 +333,7 @@ def _though_sent_away(talk: Callable[[], Answer]) -> Answer:
 
 
 def pods_of(line: str, declared: DeclaredDataset, **settings: str) -> DatasetPods:
-    """A scene of Pods for what is declared; `settings` are the servers'."""
+    """Create the Pods for a desired state, without starting them. `settings` are server settings, with _ for -."""
     spec = ReplicationSpec(INSTANCE, declared.replicas)
     return DatasetPods(
         spec, line, {name.replace("_", "-"): value for name, value in settings.items()}, declared=declared
@@ -333,7 +341,7 @@ def pods_of(line: str, declared: DeclaredDataset, **settings: str) -> DatasetPod
 
 
 def _request(asked: tuple[str, str]) -> tuple[str, str]:
-    """Verb and path, the name that a watch selects in the path."""
+    """Convert an HTTP method and target to an RBAC verb and a path. A watch's selected name joins the path."""
     method, target = asked
     path, _, query = target.partition("?")
     if "watch=true" not in query:
@@ -344,13 +352,13 @@ def _request(asked: tuple[str, str]) -> tuple[str, str]:
 def _is_granted(one: tuple[str, str], granted: Sequence[Rule]) -> bool:
     verb, path = one
     resource, _, name = path.partition(f"/namespaces/{NAMESPACE}/")[2].partition("/")
-    fitting = [rule for rule in granted if resource in rule["resources"] and verb in rule["verbs"]]
-    return any(name in rule.get("resourceNames", [name]) for rule in fitting)
+    matching = [rule for rule in granted if resource in rule["resources"] and verb in rule["verbs"]]
+    return any(name in rule.get("resourceNames", [name]) for rule in matching)
 
 
 def hand_over(pods: DatasetPods, member: Member) -> str:
-    """What the preStop hook of a Pod's server says."""
-    done = subprocess.run(
+    """Run the preStop hook of a member's server container, and return its output."""
+    result = subprocess.run(
         ["sh", str(CHECKOUT / "components" / "scripts" / "handover.sh")],
         env=pods.pods[member].environment,
         capture_output=True,
@@ -358,14 +366,14 @@ def hand_over(pods: DatasetPods, member: Member) -> str:
         timeout=30,
         check=True,
     )
-    return done.stdout
+    return result.stdout
 
 
 def seconds_until(holds: Any, pods: Pods, timeout_s: float = 60.0) -> float:
-    """How long it takes until it holds."""
-    began = time.monotonic()
+    """Wait until `holds` returns true, and return the elapsed seconds."""
+    started = time.monotonic()
     eventually(holds, pods, timeout_s)
-    return time.monotonic() - began
+    return time.monotonic() - started
 
 
 __all__ = [

@@ -1,4 +1,4 @@
-"""Sentinels that watch a scene's dataset, with names that they find as its Pods do."""
+"""Real Sentinel processes that monitor a `DatasetPods` group and share its hosts file."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ NAME = monitored_name(INSTANCE, NAMESPACE)
 
 @dataclass
 class Watching:
-    """The Sentinels of a scene."""
+    """The Sentinels of a replication group. `key` is the password of their operator user."""
 
     pods: DatasetPods
     addresses: list[str]
@@ -41,35 +41,35 @@ class Watching:
     processes: dict[int, subprocess.Popen[bytes]] = field(default_factory=dict[int, "subprocess.Popen[bytes]"])
 
     def start(self, *ordinals: int) -> None:
-        """Start these Sentinels, or all, on what they know."""
+        """Start the given Sentinels (default: all) with their existing config files, and wait until all respond."""
         for ordinal in ordinals or range(len(self.addresses)):
             folder = self.pods.root / f"sentinel-{ordinal}"
             folder.mkdir(exist_ok=True)
             conf = folder / "sentinel.conf"
             if not conf.exists():
                 conf.write_text("\n".join(self._lines(ordinal, folder)) + "\n")
-            words = [*GUARD, *self.pods.wrapping, str(binary(self.pods.line)), str(conf), "--sentinel"]
-            self.processes[ordinal] = subprocess.Popen(words, stdout=subprocess.DEVNULL)
+            command = [*GUARD, *self.pods.wrapping, str(binary(self.pods.line)), str(conf), "--sentinel"]
+            self.processes[ordinal] = subprocess.Popen(command, stdout=subprocess.DEVNULL)
         eventually(lambda: len(self.asked().words) == len(self.addresses), self.pods)
 
     def kill(self) -> None:
-        """End all at once."""
+        """Kill all Sentinels."""
         for process in self.processes.values():
             process.kill()
             process.wait()
 
     def forget(self) -> None:
-        """Take those that don't run all that they know."""
+        """Delete the config files, and thereby the state, of all Sentinels. They must be stopped."""
         for ordinal in range(len(self.addresses)):
             (self.pods.root / f"sentinel-{ordinal}" / "sentinel.conf").unlink()
 
     def asked(self) -> sentinel_client.SentinelQuorum:
-        """What the Sentinels say now."""
+        """Query all Sentinels, and return their combined view."""
         at = [Address(address, SENTINEL_PORT) for address in self.addresses]
         return sentinel_client.ask(at, NAME, (self.key.encode(),), SentinelAddresses(), size=len(at))
 
     def begin_anew(self, key: str) -> None:
-        """Start all of them again, with another password for those who operate them."""
+        """Restart all Sentinels with a new operator password."""
         self.kill()
         for ordinal in range(len(self.addresses)):
             conf = self.pods.root / f"sentinel-{ordinal}" / "sentinel.conf"
@@ -79,28 +79,28 @@ class Watching:
         self.start()
 
     def named(self) -> Member | None:
-        """Whom they name, when most agree."""
-        told = self.asked()
-        if not told.is_sure or told.named is None:
+        """Return the member that a majority of the Sentinels report as the primary, or None."""
+        quorum = self.asked()
+        if not quorum.is_sure or quorum.named is None:
             return None
-        return next((m for m, pod in self.pods.pods.items() if told.named.host in (pod.host, pod.address)), None)
+        return next((m for m, pod in self.pods.pods.items() if quorum.named.host in (pod.host, pod.address)), None)
 
     def tell_all(self, *command: str) -> None:
-        """One command to each, one after the other."""
+        """Send a command to each Sentinel in turn."""
         self.tell(range(len(self.addresses)), *command)
 
     def tell(self, ordinals: Iterable[int], *command: str) -> None:
-        """The same to some of them."""
+        """Send a command to each of the given Sentinels in turn."""
         for ordinal in ordinals:
             with Valkey(self.addresses[ordinal], SENTINEL_PORT, username=OPERATOR, password=self.key) as sentinel:
                 sentinel.execute_command(*command)
 
     def log(self, ordinal: int) -> str:
-        """What a Sentinel has logged."""
+        """Return the log of a Sentinel."""
         return (self.pods.root / f"sentinel-{ordinal}" / "log").read_text()
 
     def failover_timeouts(self) -> set[int]:
-        """The `failover-timeout` that each Sentinel has now, in milliseconds."""
+        """Return the distinct `failover-timeout` values of the Sentinels, in milliseconds."""
         found: set[int] = set()
         for address in self.addresses:
             with Valkey(address, SENTINEL_PORT, username=OPERATOR, password=self.key) as sentinel:
@@ -137,7 +137,7 @@ def watched(
     persistent: bool = False,
     **settings: str,
 ) -> Generator[tuple[DatasetPods, Watching]]:
-    """A scene of Pods and three Sentinels, formed by `up`."""
+    """Start and reconcile a `failover` instance with three Sentinels, and yield its Pods and the Sentinels."""
     addresses = [new_address() for _ in range(3)]
     at = tuple(Address(address, SENTINEL_PORT) for address in addresses)
     declared = DeclaredDataset(
@@ -173,8 +173,8 @@ def watched(
 
 def _monitor(pods: DatasetPods) -> Callable[[Member], None]:
     def monitor(primary: Member) -> None:
-        place = read_environment(pods.pods[primary].environment)
-        watchers = Watchers(place, pods.password.encode, lambda: primary)
+        environment = read_environment(pods.pods[primary].environment)
+        watchers = Watchers(environment, pods.password.encode, lambda: primary)
         watchers.converge(
             pods.declared, pods.directory, deadline_s=60, progress=lambda _now: None, may_go_on=lambda: None
         )

@@ -1,4 +1,4 @@
-"""Clients that write to every member's address all the time: whoever takes a write is seen, and when."""
+"""Concurrent writers to every member, which record who accepted each write and when, to detect split brain."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from valkeyctl.dataplane.model import Member
 
 PAUSE_S = 0.01
 PATIENCE_S = 60.0
-"""A write to a server that is frozen is waited for: it may take it when it thaws."""
+"""The client timeout. It is long, because a frozen server may still accept a pending write when it resumes."""
 
 
 @dataclass(frozen=True)
 class Taken:
-    """A write that a server acknowledged, between two times of the monotonic clock."""
+    """An acknowledged write: the member that accepted it, the key, and monotonic start and end times."""
 
     by: Member
     key: str
@@ -30,7 +30,7 @@ class Taken:
 
 
 class Everywhere:
-    """Writes to all at once, each key once. A context manager."""
+    """A context manager that runs one writer thread per member. Every write uses a new key."""
 
     def __init__(self, arbiters: Arbiters) -> None:
         self._arbiters = arbiters
@@ -51,26 +51,26 @@ class Everywhere:
 
     @property
     def taken(self) -> list[Taken]:
-        """All writes that were acknowledged, in the order of that."""
+        """All acknowledged writes, in order of acknowledgment."""
         with self._lock:
-            return sorted(self._taken, key=lambda one: one.ended)
+            return sorted(self._taken, key=lambda write: write.ended)
 
     def turns(self) -> list[Member]:
-        """Who took writes, one after the other. Were there two at once, their turns would be many, and short."""
-        return [by for by, _ in itertools.groupby(one.by for one in self.taken)]
+        """Return the sequence of members that accepted writes. Two concurrent primaries would alternate many times."""
+        return [by for by, _ in itertools.groupby(write.by for write in self.taken)]
 
     def gap_s(self, since: float) -> float:
-        """The longest time without an acknowledged write since then, until now."""
-        ends = [since, *(one.ended for one in self.taken if one.ended >= since), time.monotonic()]
+        """Return the longest interval without an acknowledged write between `since` and now, in seconds."""
+        ends = [since, *(write.ended for write in self.taken if write.ended >= since), time.monotonic()]
         return max(later - earlier for earlier, later in itertools.pairwise(ends))
 
     def after(self, since: float, *, but: Member | None = None) -> list[Taken]:
-        """The writes that were begun after then."""
-        return [one for one in self.taken if one.began >= since and one.by != but]
+        """Return the acknowledged writes that started at or after `since`, except those accepted by `but`."""
+        return [write for write in self.taken if write.began >= since and write.by != but]
 
     def lost(self, member: Member, *, before: float = float("inf")) -> list[str]:
-        """The acknowledged writes that a member doesn't have."""
-        keys = [one.key for one in self.taken if one.ended < before]
+        """Return the keys acknowledged before the time `before` that are missing on a member."""
+        keys = [write.key for write in self.taken if write.ended < before]
         with self._arbiters.pods[member].client() as client:
             values = client.mget(keys) if keys else []
         return [key for key, value in zip(keys, values, strict=True) if value is None]
@@ -84,11 +84,11 @@ class Everywhere:
                 self._write(client, member, f"{member}:{number}")
 
     def _write(self, client: valkey.Valkey, member: Member, first: str) -> None:
-        """Write over one connection until something fails."""
+        """Write over one connection until a write fails or the writers are stopped."""
         for number in itertools.count():
-            began, key = time.monotonic(), f"{first}:{number}"
+            started, key = time.monotonic(), f"{first}:{number}"
             client.set(key, "x")
             with self._lock:
-                self._taken.append(Taken(member, key, began, time.monotonic()))
+                self._taken.append(Taken(member, key, started, time.monotonic()))
             if self._ending.wait(PAUSE_S):
                 return

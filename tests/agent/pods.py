@@ -1,7 +1,7 @@
-"""Pods without Kubernetes: for each member an agent's process and a container that runs start.sh, at an own address.
+"""Simulated Pods: for each member, an agent process and a "container" that runs start.sh, on their own IP address.
 
-Both have the files that their containers would share, and the container is started again when it ends, as a kubelet
-does. There is no API server: what the agents do with that isn't tested here.
+The two share directories as the containers of a Pod share volumes, and the container is restarted when it exits.
+There is no API server; `dataset_pods` adds a fake one.
 """
 
 from __future__ import annotations
@@ -35,14 +35,14 @@ CHECKOUT = Path(__file__).resolve().parents[2]
 PASSWORD = b"let me in"
 NODE_TIMEOUT_MS = 2000
 NAMESPACE = "test"
-#: What a kubelet needs to start a container again that has just ended.
+# The simulated delay before the kubelet restarts a container.
 RESTART_S = 0.3
 GUARD = ("setpriv", "--pdeathsig", "KILL") if shutil.which("setpriv") else ()
 
 
 @dataclass
 class Pod:
-    """One member: its folder, its agent, its container."""
+    """A simulated Pod: a directory for its volumes, the agent process and the server container."""
 
     spec: Spec | ReplicationSpec
     member: Member
@@ -63,10 +63,10 @@ class Pod:
         self.configure(self.settings)
 
     def configure(self, settings: Mapping[str, str]) -> None:
-        """Write the server's file as the ConfigMap has it."""
+        """Write the server's config files as the ConfigMap would provide them."""
         base = {**self.base_settings, **settings}
         for file, live in (("valkey.conf", False), ("live.conf", True)):
-            # The entries of `save` are words, everything else is one value.
+            # `save` takes several arguments, so it must not be quoted.
             lines = (
                 f"{name} {value}\n" if name == "save" and value else f'{name} "{value}"\n'
                 for name, value in base.items()
@@ -76,7 +76,7 @@ class Pod:
 
     @property
     def base_settings(self) -> Mapping[str, str]:
-        """What the servers have in common."""
+        """The default server settings, which `settings` override."""
         return {
             "port": str(PORT),
             "cluster-port": str(BUS_PORT),
@@ -94,12 +94,12 @@ class Pod:
 
     @property
     def script(self) -> str:
-        """What the server's container runs."""
+        """The entry point script of the server container."""
         return "start.sh"
 
     @property
     def wrapping(self) -> tuple[str, ...]:
-        """What both processes are started by."""
+        """The command prefix for both the agent and the container."""
         return ()
 
     @property
@@ -109,12 +109,12 @@ class Pod:
 
     @property
     def host(self) -> str:
-        """What its server announces."""
+        """The hostname that the server announces."""
         return f"{self.name}.{self.spec.instance}-headless.{NAMESPACE}.svc"
 
     @property
     def environment(self) -> dict[str, str]:
-        """What the Pod template gives to both containers."""
+        """The environment variables that the Pod template gives both containers."""
         return {
             "PATH": os.environ["PATH"],
             "POD_NAME": self.name,
@@ -127,7 +127,7 @@ class Pod:
             "VALKEY_CONFIG_DIR": str(self.folder / "config"),
             "VALKEY_SECRET": str(self.folder / "password"),
             "VALKEY_DATA": str(self.folder / "data"),
-            # Declared: the parts that need the API server start as soon as they may.
+            # This path exists, so the agent's API-dependent components start without waiting for a mount.
             "VALKEY_DECLARED": str(self.folder),
             "VALKEY_RUN": str(self.folder / "run"),
             "VALKEY_SERVER": str(binary(self.line)),
@@ -139,7 +139,7 @@ class Pod:
         self.start_container()
 
     def start_agent(self) -> None:
-        """Start the agent's process alone."""
+        """Start only the agent."""
         with (self.folder / "agent.log").open("ab") as log:
             self.agent = subprocess.Popen(
                 [*GUARD, *self.wrapping, sys.executable, "-m", "valkeyctl.agent"],
@@ -150,7 +150,7 @@ class Pod:
             )
 
     def start_container(self) -> None:
-        """Start the container, and keep it started until `stop`."""
+        """Start the server container, and restart it whenever it exits until `stop` is called."""
         self.stopped = False
         self._run_container()
         self._kubelet = threading.Thread(target=self._restart, daemon=True)
@@ -176,29 +176,29 @@ class Pod:
                 self._run_container()
 
     def kill_server(self) -> None:
-        """End the server at once, with all processes of its container, which is started again."""
+        """Send SIGKILL to all processes of the server container. It restarts unless `stopped` is set."""
         assert self.container is not None
         with suppress(ProcessLookupError):
             os.killpg(self.container.pid, signal.SIGKILL)
 
     def freeze_server(self) -> None:
-        """Have the server, and all processes of its container, stand still."""
+        """Suspend all processes of the server container with SIGSTOP."""
         assert self.container is not None
         os.killpg(self.container.pid, signal.SIGSTOP)
 
     def thaw_server(self) -> None:
-        """Have a frozen server go on, as if no time had passed."""
+        """Resume the server container with SIGCONT."""
         assert self.container is not None
         os.killpg(self.container.pid, signal.SIGCONT)
 
     def kill_agent(self) -> None:
-        """End the agent at once, and leave the server alone."""
+        """Send SIGKILL to the agent only."""
         assert self.agent is not None
         self.agent.kill()
         self.agent.wait()
 
     def end(self) -> None:
-        """End as the kubelet ends a Pod: the server is asked to, and the agent a moment after that has ended."""
+        """Terminate the Pod as the kubelet does: SIGTERM to the server, then to the agent once the server exits."""
         assert self.container is not None
         assert self.agent is not None
         self.stopped = True
@@ -209,7 +209,7 @@ class Pod:
         self.agent.wait()
 
     def stop(self) -> None:
-        """End everything at once, as power loss would."""
+        """Kill the container and the agent, as a power loss would."""
         self.stopped = True
         if self.container is not None:
             self.kill_server()
@@ -221,34 +221,34 @@ class Pod:
             self._kubelet.join()
 
     def log(self) -> str:
-        """What the agent has said."""
+        """Return the agent's log."""
         return (self.folder / "agent.log").read_text()
 
     def client(self) -> valkey.Valkey:
-        """A client of the server."""
+        """Return a client for the server."""
         return valkey.Valkey(
             host=self.address, port=PORT, password=PASSWORD.decode(), decode_responses=True, socket_timeout=5
         )
 
     def listens(self) -> bool:
-        """Whether a server runs at its address."""
+        """Return whether the server's port accepts connections."""
         with socket.socket() as probe:
             return probe.connect_ex((self.address, PORT)) == 0
 
     def probe(self, path: str) -> tuple[int, str]:
-        """What the agent answers to a probe: status and text."""
+        """Call one of the agent's probe endpoints, and return the HTTP status and body."""
         connection = HTTPConnection(self.address, AGENT_PORT, timeout=5)
         try:
             connection.request("GET", path)
-            answer = connection.getresponse()
-            return answer.status, answer.read().decode().strip()
+            response = connection.getresponse()
+            return response.status, response.read().decode().strip()
         finally:
             connection.close()
 
 
 @dataclass
 class Pods:
-    """All Pods of an instance. A context manager."""
+    """All simulated Pods of an instance. Leaving the context kills them and deletes their files."""
 
     spec: Any
     line: str
@@ -259,11 +259,11 @@ class Pods:
 
     @property
     def dialer(self) -> DirectDialer:
-        """Connects to the servers."""
+        """A dialer that connects directly to the servers."""
         return DirectDialer(Credentials(password=self.password))
 
     def directory(self) -> Mapping[Member, Endpoint]:
-        """Where the Pods are."""
+        """Return the endpoints of the running Pods, by member."""
         return {
             member: Endpoint(member, pod.name, pod.host, pod.address, PORT, BUS_PORT)
             for member, pod in self.pods.items()
@@ -271,7 +271,7 @@ class Pods:
         }
 
     def start(self) -> None:
-        """Start all Pods, and return once all servers answer."""
+        """Start all Pods, and wait until their startup probes pass."""
         for member in self.spec.members:
             folder = self.root / str(member)
             folder.mkdir()
@@ -280,7 +280,7 @@ class Pods:
         eventually(lambda: all(pod.probe("/started")[0] == 200 for pod in self.pods.values()), self)
 
     def replace(self, member: Member) -> None:
-        """End a Pod at once, and start another one in its place, with an empty disk and at a new address."""
+        """Kill a Pod, and start a replacement with an empty disk and a new address."""
         former = self.pods[member]
         former.stop()
         for name in ("run", "run-kept", "data"):
@@ -289,17 +289,17 @@ class Pods:
         self.pods[member].start()
 
     def client(self, member: Member) -> valkey.Valkey:
-        """A client of a member's server."""
+        """Return a client for a member's server."""
         return self.pods[member].client()
 
     def ask(self, member: Member, *command: str | int) -> object:
-        """One command to a member's server, its raw answer."""
+        """Send a command to a member's server, and return the unparsed reply."""
         with self.client(member) as client:
             client.response_callbacks.clear()
             return client.execute_command(*command)
 
     def logs(self) -> str:
-        """What all agents have said."""
+        """Return the logs of all agents, with each line prefixed by its member."""
         return "\n".join(f"{member}: {line}" for member, pod in self.pods.items() for line in pod.log().splitlines())
 
     def __enter__(self) -> Pods:
@@ -316,7 +316,7 @@ class Pods:
 
 
 def eventually(holds: Callable[[], object], pods: Pods, timeout_s: float = 60.0) -> None:
-    """Return once it holds; with the agents' logs where it doesn't in time."""
+    """Wait until `holds` returns true, ignoring socket and Valkey errors. Fails with the agents' logs on timeout."""
     deadline = time.monotonic() + timeout_s
     while True:
         try:

@@ -1,4 +1,4 @@
-"""What the tests with real agents do and see."""
+"""Setup steps and checks shared by the cluster tests with real agents."""
 
 from __future__ import annotations
 
@@ -21,24 +21,24 @@ def formed(pods: Pods) -> View:
 
 
 def ready(pods: Pods) -> bool:
-    """Whether all members are, as a kubelet would see it."""
+    """Return whether the readiness probes of all running Pods pass."""
     return all(pod.probe("/ready")[0] == 200 for pod in pods.pods.values() if not pod.stopped)
 
 
 def run_id(pods: Pods, member: Member) -> str:
-    """Which process of a member's server answers."""
+    """Return the `run_id` of a member's server, which changes on every restart."""
     found = re.search(r"run_id:(\w+)", str(pods.ask(member, "INFO", "server")))
     assert found
     return found[1]
 
 
 def is_primary(pods: Pods, member: Member) -> bool:
-    """Whether a member calls itself a primary."""
+    """Return whether a member reports the primary role."""
     return "role:master" in str(pods.ask(member, "INFO", "replication"))
 
 
 def fill(pods: Pods, shard: int, count: int = 50) -> dict[str, str]:
-    """Write keys of a shard to its ordinal 0, and wait until its replica has them."""
+    """Write `count` keys to ordinal 0 of a shard, wait until its replica confirms them, and return them."""
     keys = {scenes.key_in(pods.spec.layout[shard], number): f"before {number}" for number in range(count)}
     with pods.client(Member(shard, 0)) as client:
         for key, value in keys.items():
@@ -48,6 +48,6 @@ def fill(pods: Pods, shard: int, count: int = 50) -> dict[str, str]:
 
 
 def held_by(pods: Pods, member: Member, keys: dict[str, str]) -> bool:
-    """Whether a member has all these keys."""
+    """Return whether a member has all these keys and values."""
     with pods.client(member) as client:
         return all(client.get(key) == value for key, value in keys.items())

@@ -1,4 +1,4 @@
-"""Servers with a ConfigSync each, an API server in this process, and what a test does with them."""
+"""A test setup for `ConfigSync`: real servers, one sync thread per server, and an in-process fake API server."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ SOON_S = 30.0
 
 
 def eventually(holds: Callable[[], object], why: Callable[[], object] = lambda: "") -> None:
-    """Waits for what takes a moment; the machine may be busy."""
+    """Wait up to `SOON_S` seconds until `holds` returns true. `why` provides the failure message."""
     deadline = time.monotonic() + SOON_S
     while not holds():
         assert time.monotonic() < deadline, why()
@@ -47,7 +47,7 @@ def eventually(holds: Callable[[], object], why: Callable[[], object] = lambda: 
 
 @dataclass
 class Place:
-    """One Pod: its folder, its server, and the part of its agent."""
+    """A simulated Pod: its directory, its server process and its `ConfigSync` thread."""
 
     line: str
     folder: Path
@@ -86,7 +86,7 @@ class Place:
         )
 
     def start(self) -> None:
-        """Starts the server as the gate would: rendered, then run."""
+        """Render the config and start the server, as the startup gate would."""
         render.write(self.environment)
         config = self.folder / "run" / "valkey.conf"
         guarded = ["setpriv", "--pdeathsig", "KILL", str(binary(self.line)), str(config), *self.extra]
@@ -94,7 +94,7 @@ class Place:
         eventually(self.serves)
 
     def restart(self) -> None:
-        """The container ends and starts again in the same Pod."""
+        """Restart the server and keep its files, as a container restart does."""
         self.kill()
         self.start()
 
@@ -105,16 +105,16 @@ class Place:
 
     def serves(self) -> bool:
         try:
-            kept = (self.folder / "run" / "password").read_bytes()
-            connected(self.address, PORT, (kept,), 1.0).close()
+            current_password = (self.folder / "run" / "password").read_bytes()
+            connected(self.address, PORT, (current_password,), 1.0).close()
         except OSError:
             return False
         return True
 
     def sync(self, fake: FakeApi, variables: Mapping[str, str]) -> None:
-        """Starts the part of the agent."""
+        """Start `ConfigSync` in a thread."""
         others = {member: where for member, where in self.addresses.items() if member != self.member}
-        stand_ins: Any = SimpleNamespace(
+        stubs: Any = SimpleNamespace(
             server=self,
             peers=SimpleNamespace(addresses=lambda: others),
         )
@@ -122,8 +122,8 @@ class Place:
             environment=self.environment,
             log=Log(to=self.log),
             stopping=self.stopping,
-            server=stand_ins.server,
-            peers=stand_ins.peers,
+            server=stubs.server,
+            peers=stubs.peers,
             password=lambda: b"",
             beat=lambda _part: None,
         )
@@ -147,10 +147,10 @@ class Place:
 
     @property
     def state(self) -> ServerState:
-        """What the agent's watch tells: a server that serves, whatever has become of it."""
+        """A stub for the server monitor's state. The phase is always SERVING, even if the server is down."""
         try:
-            kept = (self.folder / "run" / "password").read_bytes()
-            with connected(self.address, PORT, (kept,), 1.0) as link:
+            current_password = (self.folder / "run" / "password").read_bytes()
+            with connected(self.address, PORT, (current_password,), 1.0) as link:
                 info = link.ask(("INFO", "replication"))[0]
         except OSError:
             info = b""
@@ -169,25 +169,25 @@ class Place:
         )
 
     def found(self, name: str) -> bytes:
-        """What the server has of a setting."""
-        kept = (self.folder / "run" / "password").read_bytes()
-        with connected(self.address, PORT, (kept,), 5.0) as link:
+        """Return the server's current value of a setting (`CONFIG GET`) as bytes."""
+        current_password = (self.folder / "run" / "password").read_bytes()
+        with connected(self.address, PORT, (current_password,), 5.0) as link:
             reply = link.ask(("CONFIG", "GET", name))[0]
         assert isinstance(reply, list)
         assert isinstance(reply[1], bytes)
         return reply[1]
 
     def told(self, name: str) -> str:
-        """The same as text."""
+        """Return the server's current value of a setting as a string."""
         return self.found(name).decode()
 
     def written(self, name: str) -> str | None:
-        """What the next start would read of a setting."""
+        """Return the value of a setting in the rendered config file, which the next start reads."""
         return read_directives((self.folder / "run" / "valkey.conf").read_text()).get(name)
 
 
 class Scene:
-    """A few Pods of one instance. A context manager."""
+    """The Pods of one instance. Leaving the context stops them and asserts that no sync thread crashed."""
 
     def __init__(self, fake: FakeApi, folder: Path, line: str, members: int = 1) -> None:
         self.fake, self.line, self.password = fake, line, b"first"
@@ -201,23 +201,23 @@ class Scene:
         return self.places[0]
 
     def start(self, config: Mapping[str, str]) -> None:
-        """Starts the servers with these settings, and the agents."""
+        """Start the servers with these settings, and their sync threads."""
         self.declare(config)
         self.keep(self.password)
         for place in self.places:
             for name, text in self.data.items():
                 (place.folder / "config" / name).write_text(text)
             (place.folder / "password").write_bytes(self.password)
-            own = {
+            replacements = {
                 'dir "/data"': f'dir "{place.folder / "data"}"',
                 'port "6379"': f'port "{PORT}"',
                 "bind * -::*": f'bind "{place.address}"',
-                # Replication alone, without having to form a cluster.
+                # Use standalone replication, so that no cluster has to be formed.
                 'cluster-enabled "yes"': 'cluster-enabled "no"',
             }
             base = place.folder / "config" / "valkey.conf"
             text = base.read_text()
-            for before, after in own.items():
+            for before, after in replacements.items():
                 assert before in text
                 text = text.replace(before, after)
             base.write_text(text)
@@ -230,9 +230,9 @@ class Scene:
     def declare(
         self, config: Mapping[str, str], *, raw: Mapping[str, str] | None = None, image: str | None = None
     ) -> None:
-        """Writes the ConfigMap as the program would, for the servers' own version or for another `image`.
+        """Write the ConfigMap as the Pulumi program would, for the servers' version or for another `image`.
 
-        `raw` lines are added to it unchecked.
+        The settings in `raw` are appended without validation.
         """
         server = {"image": image} if image else {"version": self.line}
         self.data = config_data(ClusterArgs.model_validate({**server, "config": dict(config)}))
@@ -241,7 +241,7 @@ class Scene:
         self.fake.put(f"{MAPS}/sessions-config", {"metadata": {}, "data": self.data})
 
     def keep(self, password: bytes) -> None:
-        """Writes the Secret."""
+        """Write the password to the Secret."""
         self.password = password
         self.fake.put(SECRET, {"metadata": {}, "data": {"password": base64.b64encode(password).decode()}})
 

@@ -1,4 +1,4 @@
-"""Agents that end, freeze and come back, beside servers that do the same."""
+"""The agent's process lifecycle: crashes, freezes, SIGTERM handling and idle wakeups."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.dataplane.scenes import key_in
 from valkeyctl.dataplane.model import Member
 
 SPEC = scenes.SPEC
-#: Measured: see there. Its questions to the server and the turns of its threads, each some times a second.
+# An upper bound for an idle agent, whose threads each poll a few times per second.
 WAKES_IN_A_SECOND = 25
 ONE, OTHER = Member(0, 0), Member(0, 1)
 
@@ -36,7 +36,7 @@ def test_an_agent_that_ends_leaves_its_server_alone() -> None:
 
 @pytest.mark.core
 def test_a_server_that_died_beside_a_dead_agent_waits_for_the_next_agent() -> None:
-    """And doesn't start before: its replica takes over by the servers' own election meanwhile."""
+    """The server must not restart without an agent. Valkey's own election promotes its replica meanwhile."""
     with Pods(SPEC, "9.1") as pods:
         scenes.formed(pods)
         keys = scenes.fill(pods, 0)
@@ -76,18 +76,18 @@ def test_ends_at_once_when_it_is_asked_to() -> None:
 
 
 def test_ends_whichever_thread_hears_of_it() -> None:
-    """The kernel gives a process's signal to any of its threads; mostly, but not always, to the first."""
+    """The kernel may deliver a process's signal to any of its threads, although it usually picks the main one."""
     with Pods(SPEC, "9.1") as pods:
         scenes.formed(pods)
         agent = pods.pods[ONE].agent
         assert agent is not None
-        threads = {int(one.name) for one in Path(f"/proc/{agent.pid}/task").iterdir()}
+        threads = {int(item.name) for item in Path(f"/proc/{agent.pid}/task").iterdir()}
         assert ctypes.CDLL(None).tgkill(agent.pid, max(threads - {agent.pid}), signal.SIGTERM) == 0
         assert agent.wait(5) == 0
 
 
 def test_a_container_that_waits_ends_when_it_is_asked_to() -> None:
-    """It is the first process of its container, for which SIGTERM does nothing by itself."""
+    """The script is PID 1 in its container, where SIGTERM is ignored unless it has a handler."""
     with Pods(SPEC, "9.1") as pods:
         scenes.formed(pods)
         pod = pods.pods[ONE]
@@ -103,15 +103,15 @@ def test_a_container_that_waits_ends_when_it_is_asked_to() -> None:
 
 
 def test_hardly_wakes_at_rest() -> None:
-    """How often its threads wake doesn't depend on the machine; what that costs of a processor is measured in bench."""
+    """Wakeups are independent of the machine's speed. `bench/` measures the CPU time."""
     with Pods(SPEC, "9.1") as pods:
         scenes.formed(pods)
         time.sleep(3.0)
         before = {member: _wakes(pod.agent) for member, pod in pods.pods.items()}
         time.sleep(10.0)
-        in_a_second = {member: (_wakes(pod.agent) - before[member]) / 10.0 for member, pod in pods.pods.items()}
-        assert max(in_a_second.values()) < WAKES_IN_A_SECOND, in_a_second
-        assert min(in_a_second.values()) > 0, "nobody is watching"
+        per_second = {member: (_wakes(pod.agent) - before[member]) / 10.0 for member, pod in pods.pods.items()}
+        assert max(per_second.values()) < WAKES_IN_A_SECOND, per_second
+        assert min(per_second.values()) > 0, "nobody is watching"
 
 
 def _run_id(info: object) -> str:
@@ -119,7 +119,7 @@ def _run_id(info: object) -> str:
 
 
 def _wakes(process: subprocess.Popen[bytes] | None) -> int:
-    """How often the threads that a process has now have gone to sleep since they began."""
+    """Return the total voluntary context switches of the process's current threads."""
     assert process is not None
     statuses = Path(f"/proc/{process.pid}/task").glob("*/status")
-    return sum(int(re.findall(r"^voluntary_ctxt_switches:\s+(\d+)$", one.read_text(), re.M)[0]) for one in statuses)
+    return sum(int(re.findall(r"^voluntary_ctxt_switches:\s+(\d+)$", item.read_text(), re.M)[0]) for item in statuses)

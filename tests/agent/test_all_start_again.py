@@ -1,4 +1,4 @@
-"""All Pods start again, as after a pause or a loss of power, with the volumes that are left."""
+"""A restart of all Pods of a cluster, as after a pause or power loss, with a lost volume or changed addresses."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ LATE_S = 20.0
 
 
 def written(pods: Pods, member: Member) -> bool:
-    """Whether a server has its log on its disk."""
-    told = str(pods.ask(member, "INFO", "persistence"))
-    return "aof_rewrite_in_progress:0" in told and "aof_rewrite_scheduled:0" in told
+    """Return whether the server has no AOF rewrite running or scheduled."""
+    info = str(pods.ask(member, "INFO", "persistence"))
+    return "aof_rewrite_in_progress:0" in info and "aof_rewrite_scheduled:0" in info
 
 
 def empty(pods: Pods, member: Member, *volumes: str) -> None:
@@ -36,11 +36,11 @@ def empty(pods: Pods, member: Member, *volumes: str) -> None:
 
 @pytest.mark.parametrize("lost", [True, False], ids=["its volume lost", "it comes late to another address"])
 def test_a_replica_copies_nobody_but_its_primary(line: str, *, lost: bool) -> None:
-    """An empty server at the primary's address, and then another shard's: what the replica has would be gone."""
+    """A sync from an empty server or another shard's node at the primary's address would erase the replica's data."""
     with Pods(replace(SPEC, formed=False), line, LOG) as pods:
         scenes.formed(pods)
         keys = {shard: scenes.fill(pods, shard) for shard in range(3)}
-        time.sleep(1.2)  # logs are rewritten after a copy
+        time.sleep(1.2)  # a full sync triggers an AOF rewrite
         eventually(lambda: all(written(pods, member) for member in SPEC.members), pods)
         for pod in pods.pods.values():
             pod.stop()

@@ -1,4 +1,4 @@
-"""A server that can't load what is on its disk."""
+"""Recovery of a server whose AOF is corrupt."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def test_it_gets_a_copy_and_its_data_is_set_aside(line: str, which: Member, stop
     with Pods(replace(SPEC, formed=False), line, LOG) as pods:
         scenes.formed(pods)
         keys = scenes.fill(pods, 0)
-        time.sleep(1.2)  # logs are rewritten after a copy
+        time.sleep(1.2)  # a full sync triggers an AOF rewrite
         eventually(lambda: all(written(pods, member) for member in stopped), pods)
         for member in stopped:
             pods.pods[member].stop()
@@ -43,27 +43,27 @@ def test_it_gets_a_copy_and_its_data_is_set_aside(line: str, which: Member, stop
 
 @core_on("9.1")
 def test_the_only_copy_stays_where_it_is(line: str) -> None:
-    """Whoever mends it, or gives its server more memory, has it back."""
+    """The data must stay in place, so that repairing the file or adding memory brings it back."""
     with Pods(replace(SPEC, formed=False), line, LOG) as pods:
         scenes.formed(pods)
         keys = scenes.fill(pods, 0)
         pods.pods[REPLICA].stop()
         pods.pods[PRIMARY].stop()
-        whole = damage(pods, PRIMARY)
+        originals = damage(pods, PRIMARY)
         pods.pods[PRIMARY].start()
         eventually(lambda: pods.pods[PRIMARY].log().count("the server may start") > 4, pods)
-        for part, content in whole.items():
-            # At once: a server that starts just then would take half a log for all of it.
-            mended = part.with_suffix(".mended")
-            mended.write_bytes(content)
-            mended.replace(part)
+        for part, content in originals.items():
+            # Replace the file atomically, or a starting server could load a partial AOF.
+            repaired = part.with_suffix(".mended")
+            repaired.write_bytes(content)
+            repaired.replace(part)
         eventually(lambda: scenes.held_by(pods, PRIMARY, keys), pods)
 
 
 def damage(pods: Pods, member: Member) -> dict[Path, bytes]:
-    """Have its log end its server; what was in the log."""
+    """Corrupt a member's incremental AOF files so that loading fails, and return their original contents."""
     parts = list((pods.pods[member].folder / "data").glob("appendonlydir/*.incr.aof"))
-    whole = {part: part.read_bytes() for part in parts}
+    originals = {part: part.read_bytes() for part in parts}
     for part in parts:
         part.write_bytes(DAMAGED)
-    return whole
+    return originals

@@ -1,4 +1,4 @@
-"""Where the agents of a dataset lead clients while Sentinels decide who the primary is."""
+"""Client routing in the `failover` topology: how quickly EndpointSlices and role labels follow the primary."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from valkeyctl.kube.endpointslices import members_in, slice_path
 from valkeyctl.kube.labels import primary_service_name
 
 NOTICED_S = 2.0
-"""An agent looks at its server twice a second; a Sentinel asks who has which role every 10 s, or every second."""
+"""An agent polls its server twice per second, whereas a Sentinel polls roles every 10 s, or every second at best."""
 
 RW = slice_path(NAMESPACE, primary_service_name(INSTANCE))
 
@@ -33,7 +33,7 @@ def test_clients_follow_a_primary_that_gave_its_role_away_before_the_sentinels_s
 
 
 def test_clients_follow_a_failover_while_the_sentinels_have_their_former_password() -> None:
-    """The Secret has another one since a minute, and no `up` has told the Sentinels yet."""
+    """The Secret has changed, but no `pulumi up` has restarted the Sentinels with the new password yet."""
     with watched("9.1", down_after_ms=1000) as (pods, watching):
         keys = pods.fill()
         (pods.root / "sentinel.key").write_text("changed")
@@ -41,31 +41,31 @@ def test_clients_follow_a_failover_while_the_sentinels_have_their_former_passwor
         pods.take_away(FIRST)
         eventually(lambda: watching.named() not in (FIRST, None), pods, TIMEOUT_S)
         assert seconds_until(pods.settled, pods, 30) < NOTICED_S
-        # Nobody else could take the label from the Pod that is lost.
+        # The lost Pod's own agent cannot remove its primary label, so another agent must.
         assert seconds_until(lambda: _labelled(pods, pods.primaries()[0]), pods) < NOTICED_S
         assert pods.held_by(pods.primaries()[0], keys)
 
 
 def test_a_primary_that_thaws_after_it_was_replaced_does_not_lead_clients_back() -> None:
-    """Its agent was frozen with it, as on a stalled node, for so long that it has to look at the endpoints at once."""
+    """The agent is frozen too, as on a stalled node, and for so long that its endpoint check is due on resume."""
     with watched("9.1") as (pods, watching):
         frozen = pods.pods[FIRST]
         assert frozen.agent is not None
         frozen.freeze_server()
         frozen.agent.send_signal(signal.SIGSTOP)
-        began = time.monotonic()
+        started = time.monotonic()
         eventually(lambda: watching.named() not in (FIRST, None) and pods.rw() != (frozen.name,), pods, 60)
         successor = pods.rw()
-        time.sleep(max(0.0, began + CHECK_S - time.monotonic()))
+        time.sleep(max(0.0, started + CHECK_S - time.monotonic()))
         before = pods.fake.now
         frozen.thaw_server()
         frozen.agent.send_signal(signal.SIGCONT)
         eventually(lambda: pods.info(FIRST)["role"] == "slave" and pods.settled(), pods, 60)
-        assert {members_in(one) for one in pods.fake.since(before, RW)} <= {successor}, pods.logs()
+        assert {members_in(item) for item in pods.fake.since(before, RW)} <= {successor}, pods.logs()
 
 
 def _labelled(pods: DatasetPods, primary: Member) -> bool:
-    """Whether all Pods' labels say who is the primary; never do two say it of theirs."""
+    """Return whether all role labels are correct for `primary`. Asserts that at most one Pod is labeled primary."""
     roles = {member: pods.label(member) for member in pods.pods}
     assert list(roles.values()).count("primary") <= 1, roles
     return roles == {member: "primary" if member == primary else "replica" for member in roles}

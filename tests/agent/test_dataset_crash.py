@@ -1,4 +1,4 @@
-"""All servers of a dataset die at once, where Sentinels decide: what only the primary's disk has is there again."""
+"""A crash of all servers in the `failover` topology. Writes that only the primary's disk holds must survive."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ from valkeyctl.dataplane.sentinel.model import OPERATOR
 ALL = (FIRST, SECOND, THIRD)
 DOWN_AFTER_S = 2.0
 PATIENT_S = 60.0
-"""The `failoverTimeout`, which is the default. Sentinels that are left to themselves need that long, or twice that."""
+"""The default `failoverTimeout`. Without the agents' help, the Sentinels need once or twice this long to recover."""
 
 
 @contextmanager
 def scene() -> Generator[tuple[DatasetPods, Watching]]:
-    """With volumes that lose nothing."""
+    """Start a `failover` instance with persistent volumes and `appendfsync always`."""
     times = {"down_after_ms": int(DOWN_AFTER_S * 1000), "failover_timeout_ms": int(PATIENT_S * 1000)}
     with watched("9.1", **times, persistent=True, appendonly="yes", appendfsync="always") as both:
         yield both
 
 
 def write_to_the_primary_alone(pods: DatasetPods) -> dict[str, str]:
-    """Keys of which the replicas have heard nothing."""
+    """Write keys to the primary without waiting for replicas, and return them. The replicas must be stopped."""
     keys = {f"late {number}": str(number) for number in range(50)}
     with pods.client(FIRST) as client:
         for key, value in keys.items():
@@ -39,12 +39,12 @@ def write_to_the_primary_alone(pods: DatasetPods) -> dict[str, str]:
 
 
 def found_nobody(watching: Watching) -> bool:
-    """Whether a Sentinel has tried to fail over, and there was nobody to promote."""
+    """Return whether a Sentinel has aborted a failover because no replica was eligible."""
     return any("-failover-abort-no-good-slave" in watching.log(number) for number in range(3))
 
 
 def serves_again(pods: DatasetPods, watching: Watching) -> float:
-    """How long it takes until there is one primary, which the Sentinels name."""
+    """Wait until there is one primary and the Sentinels agree on it. Return the elapsed seconds."""
     return seconds_until(lambda: pods.settled() and watching.named() == pods.primaries()[0], pods, 2 * PATIENT_S)
 
 
@@ -77,7 +77,7 @@ def test_a_failover_to_one_that_died_just_then_is_given_up() -> None:
         keys = write_to_the_primary_alone(pods)
         pods.take_away(FIRST)
         with valkey.Valkey(watching.addresses[0], SENTINEL_PORT, username=OPERATOR, password=watching.key) as sentinel:
-            # It reaches them still, and so chooses one of them.
+            # The Sentinel still considers the frozen replicas reachable, so it selects one.
             assert sentinel.execute_command("SENTINEL", "FAILOVER", NAME)
         eventually(lambda: "+selected-slave" in watching.log(0), pods)
         pods.take_away(SECOND)
@@ -90,7 +90,7 @@ def test_a_failover_to_one_that_died_just_then_is_given_up() -> None:
 
 
 def test_a_failover_that_found_nobody_is_tried_again_at_once() -> None:
-    """The primary's node is lost with it, and the others need longer to come back than the Sentinels wait."""
+    """The primary stays down, and the replicas return only after the Sentinels have aborted their failover."""
     with scene() as (pods, watching):
         keys = pods.fill()
         for member in ALL:
@@ -103,7 +103,7 @@ def test_a_failover_that_found_nobody_is_tried_again_at_once() -> None:
 
 
 def test_a_primary_that_is_back_after_its_replicas_is_the_primary_again_within_seconds() -> None:
-    """They may be promoted by then, and their Sentinels have tried in vain: the next time is two minutes later."""
+    """The replicas are eligible again by then, but the Sentinels would not retry the failover for two minutes."""
     with scene() as (pods, watching):
         keys = pods.fill()
         pods.take_away(SECOND)

@@ -1,4 +1,4 @@
-"""Replicas sign in to servers of their own instance alone: another one may have the same password."""
+"""The per-instance replication ACL user, which prevents syncing from another instance with the same password."""
 
 from __future__ import annotations
 
@@ -24,25 +24,25 @@ def pods() -> Iterator[DatasetPods]:
 
 
 def test_a_replica_copies_no_server_of_another_instance(pods: DatasetPods) -> None:
-    """That has its primary's former address, as when a node starts again and its Pods get each other's."""
+    """A foreign server gets the primary's old address, as can happen when a Kubernetes node restarts."""
     keys, hosts = pods.fill(), pods.root / "hosts"
-    right, address, folder = hosts.read_text(), new_address(), pods.root / "stranger"
+    original, address, folder = hosts.read_text(), new_address(), pods.root / "stranger"
     folder.mkdir()
-    stranger = Server("9.1", address, address, folder, {"requirepass": PASSWORD.decode()}, cluster_mode=False)
-    stranger.start()
+    foreign = Server("9.1", address, address, folder, {"requirepass": PASSWORD.decode()}, cluster_mode=False)
+    foreign.start()
     try:
-        stranger.await_answer()
-        with stranger.client() as client:
+        foreign.await_answer()
+        with foreign.client() as client:
             client.set("foreign", "key")
-            hosts.write_text(right.replace(f"{pods.pods[FIRST].address} ", f"{address} "))
+            hosts.write_text(original.replace(f"{pods.pods[FIRST].address} ", f"{address} "))
             pods.ask(FIRST, "CLIENT", "KILL", "TYPE", "replica")
-            eventually(lambda: USER in [one["username"] for one in client.acl_log()], pods)
+            eventually(lambda: USER in [item["username"] for item in client.acl_log()], pods)
             assert pods.held_by(SECOND, keys)
-        hosts.write_text(right)
+        hosts.write_text(original)
         eventually(lambda: pods.settled(FIRST), pods)
         assert pods.held_by(SECOND, keys)
     finally:
-        stranger.kill()
+        foreign.kill()
 
 
 def test_a_primary_that_does_not_know_its_replicas_is_told(pods: DatasetPods) -> None:

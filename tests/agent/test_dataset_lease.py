@@ -1,4 +1,4 @@
-"""Agents of a dataset that fail over by a Lease, whole: endpoints, labels, healing, and the arbiter between them."""
+"""Lease failover with complete agents, including EndpointSlices, role labels and self-healing."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ LOG = {"appendonly": "yes", "appendfsync": "always"}
 
 
 def form(pods: DatasetPods) -> dict[str, str]:
-    """What `up` does: start the Pods, appoint the first holder, and wait."""
+    """Start the Pods and assign the Lease to s0-0 as `pulumi up` does. Then write test keys and return them."""
     pods.start()
     assert appoint(pods.api, NAMESPACE, INSTANCE, FIRST, candidates=EVERYBODY)
     eventually(lambda: pods.settled(FIRST), pods)
@@ -54,7 +54,7 @@ def test_forms_and_follows_a_wish_with_its_endpoints_labels_and_clients(line: st
             eventually(lambda: pods.primaries() == [THIRD], pods)
             eventually(lambda: pods.rw() == (pods.pods[THIRD].name,), pods)
             eventually(lambda: [pods.label(m) for m in EVERYBODY] == ["replica", "replica", "primary"], pods)
-            # Who doesn't connect anew would be told READONLY for ever, or read what is older.
+            # Clients must be disconnected, or they would get READONLY errors or stale reads indefinitely.
             eventually(client.gone, pods)
             eventually(subscriber.gone, pods)
         eventually(lambda: pods.settled(THIRD), pods)
@@ -81,12 +81,12 @@ def test_a_pod_that_is_gone_is_replaced_and_comes_back_as_a_replica() -> None:
 
 
 def test_of_two_replicas_the_one_that_has_more_takes_over() -> None:
-    """Of equals it would be the other one."""
+    """With equal offsets, the other replica would win."""
     with pods_of("9.1", BY_LEASE) as pods:
         keys = form(pods)
         behind = pods.pods[SECOND].agent
         assert behind is not None
-        # So that it isn't put back at once.
+        # Freeze the agent, so that it does not repair the replication link immediately.
         behind.send_signal(signal.SIGSTOP)
         pods.ask(SECOND, "REPLICAOF", "127.0.0.1", 1)
         with pods.client(FIRST) as client:
@@ -99,7 +99,7 @@ def test_of_two_replicas_the_one_that_has_more_takes_over() -> None:
 
 
 def test_without_the_last_primarys_disk_the_others_go_on_as_soon_as_a_person_says_so() -> None:
-    """All Pods were lost, so that no server knows how old its data is; `allowDataLoss: true` of an `up` says it."""
+    """After the loss of all Pods, no server knows how recent its data is. `allowDataLoss: true` gives the consent."""
     with pods_of("9.1", replace(BY_LEASE, persistent=True), **LOG) as pods:
         keys = form(pods)
         pods.restart_all(empty=[FIRST])
@@ -170,7 +170,7 @@ def test_endpoints_that_somebody_deleted_are_made_anew() -> None:
 
 
 def test_the_pod_that_takes_the_place_of_the_only_one_goes_on_at_once(line: str) -> None:
-    """It is another seat, and would wait for the time of its forerunner, who isn't there any more."""
+    """The new Pod has a different holder identity, but must not wait for its predecessor's Lease to expire."""
     term_s = 30
     alone = replace(BY_LEASE, replicas=0, persistent=True, automatic_failover_s=term_s)
     with pods_of(line, alone, **LOG) as pods:

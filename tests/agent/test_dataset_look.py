@@ -1,4 +1,4 @@
-"""What an agent reads of a real server of a dataset, whatever clients make that tell."""
+"""The agent's parsing of `INFO` from a real server, when clients have injected arbitrary bytes into it."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from valkeyctl.dataplane.model import Endpoint
 
 @pytest.mark.parametrize("error", [b"B\xffD it is", b"B\x0cD it is", b"B\xc2\x85role:slave it is"])
 def test_an_error_that_a_client_made_up_is_no_matter(error: bytes) -> None:
-    """Servers count errors by their first word, and tell that as the client wrote it."""
+    """`INFO errorstats` includes the first word of each error verbatim, and a script can choose that word."""
     with Dataset(spec_of(0), "9.1") as dataset:
         dataset.start(FIRST, replicaof=None)
         address = dataset.servers[FIRST].address
         link = Link(address, PORT, 5.0)
         link.ask(("EVAL", b"return redis.error_reply(ARGV[1])", "0", error))
-        told = link.ask(("INFO", "errorstats"))[0]
-        assert isinstance(told, bytes)
-        assert b"errorstat_" + error.split(b" ")[0].replace(b":", b"_") in told
-        link.ask(("CONFIG", "SET", "requirepass", "x"))  # an agent has one always
+        errorstats = link.ask(("INFO", "errorstats"))[0]
+        assert isinstance(errorstats, bytes)
+        assert b"errorstat_" + error.split(b" ")[0].replace(b":", b"_") in errorstats
+        link.ask(("CONFIG", "SET", "requirepass", "x"))  # the agent always authenticates
         link.close()
         watch, stopping = Watch(address, PORT, lambda: (b"x",), Log(to=io.StringIO()), DATASET_LOOK), threading.Event()
         thread = threading.Thread(target=watch.run, args=(stopping, lambda: None))

@@ -1,4 +1,4 @@
-"""A primary that was away: it takes no writes beside its successor, nor before those who have more."""
+"""Members that return in the `failover` topology: no second primary, and no promotion of a member with less data."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.agent.dataset_sentinels import watched
 
 
 def test_a_frozen_primary_gives_way_as_soon_as_it_runs_again() -> None:
-    """By themselves, Sentinels make it a replica some 10 s later. Who has got a role back keeps it."""
+    """The Sentinels alone would demote it about 10 s later. Repeated, so that a member can regain the role."""
     with watched("9.1", down_after_ms=1000) as (pods, watching):
         keys = pods.fill()
         for _ in range(3):
@@ -25,13 +25,13 @@ def test_a_frozen_primary_gives_way_as_soon_as_it_runs_again() -> None:
 
 
 def test_a_primary_without_its_volume_waits_for_the_others_however_late_they_come() -> None:
-    """All Pods were lost. It would take writes with nothing, and they would copy that over all that they have."""
+    """After the loss of all Pods, an empty primary would accept writes, and a full sync would erase the replicas."""
     with watched("9.1", persistent=True, appendonly="yes", appendfsync="always") as (pods, _):
         keys = pods.fill()
         for member in (SECOND, THIRD, FIRST):
             pods.take_away(member)
         pods.begin(FIRST, empty=True)
-        time.sleep(18)  # longer than one that isn't sure to have lost anything waits
+        time.sleep(18)  # longer than the startup wait of a member that is not sure that it lost data
         for member in (SECOND, THIRD):
             pods.begin(member)
         eventually(pods.settled, pods, 60)
@@ -41,7 +41,7 @@ def test_a_primary_without_its_volume_waits_for_the_others_however_late_they_com
 
 @pytest.mark.parametrize("lost", [False, True], ids=["away for long", "without its volume"])
 def test_a_replica_with_less_isn_t_promoted_because_it_is_back_first(*, lost: bool) -> None:
-    """All Pods were lost. The Sentinels know no better, and the others would copy it."""
+    """After the loss of all Pods, the Sentinels would promote it, and the other members would sync from it."""
     with watched("9.1", persistent=True, appendonly="yes", appendfsync="always") as (pods, _):
         pods.take_away(THIRD)
         keys = pods.fill(200)
@@ -56,7 +56,7 @@ def test_a_replica_with_less_isn_t_promoted_because_it_is_back_first(*, lost: bo
 
 
 def test_a_replica_isn_t_promoted_before_it_has_copied_anything() -> None:
-    """Its primary is lost while it waits for the first copy."""
+    """The primary is lost while the empty replica is waiting for its first full sync."""
     delay = {"repl_diskless_sync_delay": "8"}
     with watched("9.1", replicas=1, persistent=True, appendonly="yes", appendfsync="always", **delay) as (pods, _):
         keys = pods.fill()

@@ -1,4 +1,4 @@
-"""A shard that owns nothing yet gets its first slots, key by key, and without volumes."""
+"""Failure of the target primary during key-by-key migration of a shard's first slots, without volumes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ AFTER = replace(BEFORE, layout=parse_layout({0: "16-8191", 1: "8192-16383", 2: "
 
 
 def test_its_primary_is_killed_when_it_has_some_of_their_keys(line: str) -> None:
-    """The giver has deleted them. Its replica has them: that takes over, once the shard owns a slot."""
+    """The source has deleted the migrated keys. The target's replica has them, and must take over."""
     with Pods(BEFORE, line, {}) as pods:
         pods.start()
         scenes.run(pods)
@@ -54,7 +54,7 @@ def test_its_primary_is_killed_when_it_has_some_of_their_keys(line: str) -> None
 
 @pytest.mark.parametrize("comes_back", ["restarted", "as another node"])
 def test_its_primary_is_killed_when_it_has_keys_and_owns_no_slot_yet(line: str, comes_back: str) -> None:
-    """The moment between the keys of its first slot and that slot: only its replica has them then."""
+    """Between `MIGRATE` and the assignment of the first slot, the target's replica holds the only other copy."""
     with Pods(BEFORE, line, {}) as pods:
         pods.start()
         scenes.run(pods)

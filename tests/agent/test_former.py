@@ -1,4 +1,4 @@
-"""A disk that is kept comes back with its shard: what a member left on it that was out of reach then is set aside."""
+"""Retained volumes of a removed shard: on scale-out, the stale data of a member that was down is set aside."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SNAPSHOTS, LOG = {"save": "3600 1"}, {"appendonly": "yes", "appendfsync": "alway
 
 
 def leave(pods: Pods, out_of_reach: Member) -> None:
-    """Have shard 2 leave, without one of its members, and its Pods go; their folders stay."""
+    """Remove shard 2 while one of its members is down, and stop its Pods. Their data directories remain."""
     pods.pods[out_of_reach].stop()
     spec = replace(TWO, leaving=THREE.shard_members(2))
     run(pods, spec)
@@ -40,7 +40,7 @@ def test_the_disk_of_a_member_that_was_forgotten(line: str, settings: dict[str, 
             pods.ask(gone, "SAVE")
         gone_id = str(pods.ask(gone, "CLUSTER", "MYID"))
         leave(pods, gone)
-        # What is deleted meanwhile must not come back with the disk.
+        # A key that is deleted now must not reappear from the old volume.
         deleted = next(key for key in keys if Fleet.slot(key) in TWO.layout[0])
         pods.ask(Member(0, 0), "DEL", deleted)
         del keys[deleted]

@@ -1,4 +1,4 @@
-"""Handing over before a stop, for servers that don't do it themselves."""
+"""The preStop switchover in a cluster on Valkey 8.1, which has no failover on shutdown of its own."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ ONE, OTHER = Member(0, 0), Member(0, 1)
 
 
 def hook(pod: Pod, handover_s: int = 2) -> str:
-    """Run the preStop hook as a kubelet does; what it says."""
-    done = subprocess.run(
+    """Run the preStop hook as the kubelet does, and return its output."""
+    result = subprocess.run(
         ["sh", str(CHECKOUT / "components" / "scripts" / "handover.sh")],
         env={**pod.environment, "VALKEY_HANDOVER_S": str(handover_s)},
         capture_output=True,
@@ -28,11 +28,11 @@ def hook(pod: Pod, handover_s: int = 2) -> str:
         timeout=handover_s + TIMEOUT_S,
         check=True,
     )
-    return done.stdout.strip()
+    return result.stdout.strip()
 
 
 def epoch(pods: Pods) -> str:
-    """The epoch that the replica knows of: an election that it calls begins with a newer one."""
+    """Return the replica's `cluster_current_epoch` line, which changes when it starts an election."""
     return next(line for line in str(pods.ask(OTHER, "CLUSTER", "INFO")).splitlines() if "current_epoch" in line)
 
 
@@ -43,21 +43,21 @@ def test_hands_over_and_stops_with_nothing_lost() -> None:
         pod = pods.pods[ONE]
         with Writer(pods, 0) as writer:
             time.sleep(0.5)
-            began = time.monotonic()
-            told = hook(pod, handover_s=int(TIMEOUT_S))
-            took_s = time.monotonic() - began
+            started = time.monotonic()
+            output = hook(pod, handover_s=int(TIMEOUT_S))
+            took_s = time.monotonic() - started
             pod.stopped = True
             pod.kill_server()
             time.sleep(1.0)
         print(f"handed over in {took_s * 1000:.0f} ms, gap {writer.gap_s * 1000:.0f} ms")  # noqa: T201
-        assert told == "handover.sh: handed over: the server is a replica now"
+        assert output == "handover.sh: handed over: the server is a replica now"
         assert scenes.is_primary(pods, OTHER)
         assert writer.lost(OTHER) == []
         assert writer.gap_s < TIMEOUT_S, pods.logs()
 
 
 def test_a_replica_whose_request_for_votes_is_lost_is_asked_again_at_once() -> None:
-    """The server alone would wait for them for 5 s, and hold back all writes for as long."""
+    """Valkey alone would wait 5 s for the votes, with writes paused for the whole time."""
     with Pods(SPEC, "8.1", {"enable-debug-command": "yes"}) as pods:
         scenes.formed(pods)
         voters = [str(pods.ask(Member(shard, 0), "CLUSTER", "MYID")) for shard in (1, 2)]
@@ -72,9 +72,9 @@ def test_a_replica_whose_request_for_votes_is_lost_is_asked_again_at_once() -> N
         cutting = threading.Thread(target=cut_links)
         with Writer(pods, 0) as writer:
             cutting.start()
-            told = hook(pods.pods[ONE])
+            output = hook(pods.pods[ONE])
             cutting.join()
-        assert told == "handover.sh: handed over: the server is a replica now"
+        assert output == "handover.sh: handed over: the server is a replica now"
         assert writer.lost(OTHER) == []
         assert writer.gap_s < 3, pods.logs()
 
@@ -98,13 +98,13 @@ def test_a_dead_agent_does_not_take_the_servers_time() -> None:
     with Pods(SPEC, "8.1") as pods:
         scenes.formed(pods)
         pods.pods[ONE].kill_agent()
-        began = time.monotonic()
+        started = time.monotonic()
         assert hook(pods.pods[ONE]) == "handover.sh: the agent did not answer in time"
-        assert time.monotonic() - began < 6
+        assert time.monotonic() - started < 6
 
 
 def test_members_that_are_to_rest_take_over_from_nobody() -> None:
-    """As in a pause: all of them are told so, and then they stop, one a moment before the other."""
+    """As in a pause, failover is disabled on all members, which then stop at slightly different times."""
     with Pods(SPEC, "8.1") as pods:
         scenes.formed(pods)
         for member in SPEC.members:
@@ -114,6 +114,6 @@ def test_members_that_are_to_rest_take_over_from_nobody() -> None:
         pod.stopped = True
         pod.kill_server()
         eventually(lambda: "its server is told not to" in pods.logs(), pods)
-        # Longer than the servers' own election would take.
+        # Wait longer than Valkey's own election would take.
         time.sleep(2 * NODE_TIMEOUT_MS / 1000)
         assert not scenes.is_primary(pods, OTHER)

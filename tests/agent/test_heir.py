@@ -1,4 +1,4 @@
-"""A primary that was replaced while it was away doesn't serve its old data before those who know that are back."""
+"""The startup gate for a primary that was replaced while it was down. It must not serve its stale data."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from valkeyctl.dataplane.model import Member
 SPEC = scenes.SPEC
 FORMER, HEIR = Member(0, 0), Member(0, 1)
 HOLDS_S = 4.0
-"""Longer than a server needs to start, to look for the others, and to take writes."""
+"""Longer than a server needs to start, contact its peers and accept writes."""
 
 
 @core_on("9.1")
 def test_it_waits_for_the_one_that_replaced_it(line: str) -> None:
-    """Everything was down, and of those who know better only the heir's agent is back so far."""
+    """After a full outage, only the agent of the new primary is back to report the newer epoch."""
     with Pods(SPEC, line, {"save": "3600 1"}) as pods:
         scenes.formed(pods)
         keys = scenes.fill(pods, 0)

@@ -1,4 +1,4 @@
-"""Servers that are killed come back with nothing lost, though their own disks have less (reports C15, F4, F5)."""
+"""SIGKILL of cluster nodes. No replicated write is lost, even if a node restarts with an empty or stale disk."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ LOG = {"appendonly": "yes"}
 
 @pytest.mark.parametrize("settings", [{}, SNAPSHOTS], ids=["empty", "old snapshot"])
 def test_primary(line: str, settings: dict[str, str]) -> None:
-    """One primary, with nothing on its disk or an old snapshot: its replica takes over, and it joins that."""
+    """Kill one primary that has no data or an old RDB on disk. Its replica takes over, and it rejoins as a replica."""
     with Pods(SPEC, line, settings) as pods:
         scenes.formed(pods)
         keys = scenes.fill(pods, 0)
@@ -42,7 +42,7 @@ def test_primary(line: str, settings: dict[str, str]) -> None:
 @core_on("9.1")
 @pytest.mark.parametrize("shards", [(0, 1), (0, 1, 2)], ids=["two", "all"])
 def test_primaries(line: str, shards: tuple[int, ...]) -> None:
-    """Most of them, or all, at once: no majority can vote, and their agents vouch for them."""
+    """Kill most or all primaries at once. No majority can vote, so the agents must promote the replicas."""
     with Pods(SPEC, line) as pods:
         scenes.formed(pods)
         keys = {shard: scenes.fill(pods, shard) for shard in range(3)}
@@ -63,9 +63,10 @@ def test_primaries(line: str, shards: tuple[int, ...]) -> None:
 
 @pytest.mark.parametrize("raised", [False, True], ids=["as another's", "raised last"])
 def test_a_primary_that_comes_back_never_wins_its_slots_from_who_took_over(line: str, *, raised: bool) -> None:
-    """Two primaries may have one epoch, as after takeovers without a majority. The one with the smaller id then raises
-    its own above all others, and the one that comes back with nothing would be believed. So would one that raised it
-    right before it ended, so that its replica was elected with an older one.
+    """Check that a restarted, empty primary cannot reclaim its slots through a higher config epoch.
+
+    Two primaries can share an epoch after takeovers without a majority. The one with the smaller node ID then bumps
+    its epoch above all others and would win. So would a primary that bumped its epoch just before it died.
     """
     with Pods(SPEC, line) as pods:
         scenes.formed(pods)
@@ -87,7 +88,7 @@ def test_a_primary_that_comes_back_never_wins_its_slots_from_who_took_over(line:
 @core_on("9.1")
 @pytest.mark.parametrize("settings", [SNAPSHOTS, LOG], ids=["snapshots", "log"])
 def test_all_servers(line: str, settings: dict[str, str]) -> None:
-    """All at once: nobody's memory is left, and each shard goes on from the best that is on a disk."""
+    """Kill all servers at once. Each shard must resume from its most recent copy on disk."""
     with Pods(SPEC, line, settings) as pods:
         scenes.formed(pods)
         keys = {shard: scenes.fill(pods, shard) for shard in range(3)}
@@ -95,7 +96,7 @@ def test_all_servers(line: str, settings: dict[str, str]) -> None:
             for member in SPEC.members:
                 pods.ask(member, "SAVE")
         else:
-            time.sleep(2.5)  # until the logs are on the disk
+            time.sleep(2.5)  # wait for the AOF fsync
         for pod in pods.pods.values():
             pod.kill_server()
         eventually(lambda: all("DOWN" not in str(pods.ask(m, "CLUSTER", "INFO")) for m in SPEC.members), pods, 60)
@@ -106,7 +107,7 @@ def test_all_servers(line: str, settings: dict[str, str]) -> None:
 
 
 def test_a_replica_that_fell_behind_leaves_it_to_the_log(line: str) -> None:
-    """Its link stands, and more waits for it than the network holds: all of that is on its primary's disk."""
+    """The replica is connected but lags by more than the socket buffers hold, so the primary's AOF has more data."""
     with Pods(SPEC, line, LOG) as pods:
         scenes.formed(pods)
         keys = {dataplane.key_in(SPEC.layout[0], number): str(number) * 1_000_000 for number in range(40)}
@@ -114,7 +115,7 @@ def test_a_replica_that_fell_behind_leaves_it_to_the_log(line: str) -> None:
         with pods.client(Member(0, 0)) as client:
             for key, value in keys.items():
                 client.set(key, value)
-        time.sleep(3.0)  # until that is no news
+        time.sleep(3.0)  # let the lag persist long enough to be observed
         first = scenes.run_id(pods, Member(0, 0))
         pods.pods[Member(0, 0)].kill_server()
         pods.pods[Member(0, 1)].thaw_server()
@@ -125,13 +126,13 @@ def test_a_replica_that_fell_behind_leaves_it_to_the_log(line: str) -> None:
 
 @core_on("8.1")
 def test_replica(line: str) -> None:
-    """A replica starts again at once, and nothing else happens."""
+    """A killed replica restarts immediately and causes no failover."""
     with Pods(SPEC, line) as pods:
         scenes.formed(pods)
         first = scenes.run_id(pods, Member(0, 1))
         with Writer(pods, 0) as writer:
             pods.pods[Member(0, 1)].kill_server()
-            # A probe may still tell of the server that has ended.
+            # The readiness probe may still reflect the killed process, so check the run ID too.
             eventually(lambda: scenes.run_id(pods, Member(0, 1)) != first and scenes.ready(pods), pods)
         assert scenes.is_primary(pods, Member(0, 0))
         assert "it stands in" not in pods.logs()

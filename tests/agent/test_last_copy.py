@@ -1,4 +1,4 @@
-"""A replica that has the last copy is ready while it waits to be promoted: a drain may evict any Pod that isn't."""
+"""Readiness of a replica that holds the last copy and awaits promotion. A drain may evict any unready Pod."""
 
 from __future__ import annotations
 
@@ -15,28 +15,28 @@ from tests.dataplane.servers import NEWEST
 from valkeyctl.dataplane.model import Member
 
 UNREADY_S = 1.0
-"""A kubelet doesn't notice what is shorter."""
+"""The kubelet does not notice a shorter period of failed probes."""
 
 
 def unready_until_promoted(pods: Pods, member: Member) -> set[str]:
-    """Why a kubelet finds that this replica isn't ready, until it is a primary, which isn't at once.
+    """Poll a replica's readiness probe until it is promoted, and return the reasons for sustained failures.
 
-    It asks again before it says so: a moment doesn't count.
+    Failures within `UNREADY_S` of a success are ignored, because the kubelet requires consecutive failures.
     """
-    answers: list[tuple[float, int, str]] = []
+    results: list[tuple[float, int, str]] = []
 
     def promoted() -> bool:
-        answers.append((time.monotonic(), *pods.pods[member].probe("/ready")))
+        results.append((time.monotonic(), *pods.pods[member].probe("/ready")))
         return scenes.is_primary(pods, member)
 
     eventually(promoted, pods)
-    assert len(answers) > 10
-    well_at = [at for at, status, _ in answers if status == 200]
-    return {why for at, _, why in answers if not any(abs(at - well) < UNREADY_S for well in well_at)}
+    assert len(results) > 10
+    ready_times = [at for at, status, _ in results if status == 200]
+    return {reason for at, _, reason in results if not any(abs(at - ready_at) < UNREADY_S for ready_at in ready_times)}
 
 
 def lose_all_but_the_third(pods: DatasetPods) -> None:
-    """One is drained, and the primary's Pod dies before there is another copy."""
+    """Stop one replica, as a drain does, and then the primary before a new replica has synced."""
     pods.take_away(SECOND)
     pods.take_away(FIRST)
 

@@ -1,4 +1,4 @@
-"""Replicas that run on while their primary isn't there."""
+"""Cluster replicas that keep running while their primary is down: no sync from a wrong node, no needless full sync."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from tests.dataplane.servers import new_address
 from valkeyctl.dataplane.model import Member
 
 NEXT, TAKER = Member(1, 0), Member(2, 1)
-"""What is on the primary's machine too: with it most primaries, so that nobody is elected, and a stranger's replica."""
+"""The members that fail with the primary: a second primary, which prevents an election, and another shard's replica."""
 AWAY_S = 3.0
-"""So long a machine is away at least."""
+"""The minimum downtime of a Kubernetes node."""
 COPIED_S = 5.0
-"""Longer than a server needs to copy whoever it finds."""
+"""Longer than a replica needs to sync from whichever server is at its primary's address."""
 
 
 def test_a_running_replica_copies_nobody_but_its_primary(line: str) -> None:
-    """A machine starts again and its Pods get each other's addresses, and one of them has lost its volume."""
+    """After a Kubernetes node restarts, another Pod has the primary's address, and the primary has lost its volume."""
     with Pods(replace(SPEC, formed=False), line, LOG) as pods:
         scenes.formed(pods)
         keys = {shard: scenes.fill(pods, shard) for shard in range(3)}
@@ -48,7 +48,7 @@ def test_a_running_replica_copies_nobody_but_its_primary(line: str) -> None:
 
 
 def test_after_a_short_cut_it_goes_on_from_where_it_was(line: str) -> None:
-    """What it lacks is sent to it, and not all that the primary has."""
+    """The replica must catch up with a partial resync, not a full one."""
     with Pods(replace(SPEC, formed=False), line) as pods:
         scenes.formed(pods)
         scenes.fill(pods, 0)
@@ -65,6 +65,6 @@ def test_after_a_short_cut_it_goes_on_from_where_it_was(line: str) -> None:
 
 
 def full_copies(pods: Pods) -> object:
-    """How often the primary has sent all that it has."""
+    """Return the number of full resyncs that the primary has served."""
     with pods.client(PRIMARY) as client:
         return client.info("stats")["sync_full"]

@@ -1,4 +1,4 @@
-"""A server whose `appendonly` was changed while it was down, or a moment before it died, has its data all the same."""
+"""A change of `appendonly` while the server is down. It must load whichever of the RDB and the AOF is newer."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def test_it_loads_what_was_written_last(line: str, before: str, after: str) -> N
         pods.begin(FIRST)
         eventually(pods.settled, pods)
         assert pods.held_by(FIRST, keys)
-        # It is told the declared value as soon as it runs, and then has all of it in the other file.
+        # The agent applies the desired value right after startup, which writes the data in the other format.
         serves_at = time.monotonic()
         eventually(lambda: pods.ask(FIRST, "CONFIG", "GET", "appendonly") == ["appendonly", after], pods)
         assert time.monotonic() - serves_at < SETTINGS_LATER_S

@@ -1,4 +1,4 @@
-"""Changed settings and passwords with real servers: applied without a restart, or refused as a whole."""
+"""`ConfigSync` with real servers: settings and passwords are applied without a restart, or rejected atomically."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ def fake() -> Iterator[FakeApi]:
 
 @pytest.fixture
 def scene(fake: FakeApi, tmp_path: Path, line: str) -> Iterator[Scene]:
-    with Scene(fake, tmp_path, line) as made:
-        yield made
+    with Scene(fake, tmp_path, line) as created:
+        yield created
 
 
 @core_on("9.1")
@@ -116,7 +116,7 @@ def test_more_memory_than_the_pod_has_waits_for_the_next_pod(scene: Scene) -> No
 
 
 def test_a_primary_needs_replicas_to_write_only_once_it_has_them(fake: FakeApi, tmp_path: Path, line: str) -> None:
-    """They are declared together with the number, and may take minutes to come."""
+    """`min-replicas-to-write` is set in the same update that adds the replicas, which may take minutes to start."""
     with Scene(fake, tmp_path, line, members=2) as scene:
         scene.start({})
         primary, other = scene.places
@@ -129,10 +129,10 @@ def test_a_primary_needs_replicas_to_write_only_once_it_has_them(fake: FakeApi, 
             assert client.set("key", "value"), "nor after a start in the same Pod"
             with other.client(scene.password) as replica:
                 replica.execute_command("REPLICAOF", primary.address, PORT)
-            eventually(lambda: {one.told(LEAST_REPLICAS) for one in scene.places} == {"1"}, lambda: scene.logs)
+            eventually(lambda: {item.told(LEAST_REPLICAS) for item in scene.places} == {"1"}, lambda: scene.logs)
             assert client.set("key", "another")
             eventually(lambda: primary.written(LEAST_REPLICAS) == "1")
-            # From now on it holds, whoever is there.
+            # Once applied, the setting stays in force even if the replica goes away.
             other.kill()
             scene.declare({LEAST_REPLICAS: "1", "hz": "55"})
             eventually(lambda: primary.told("hz") == "55", lambda: scene.logs)
@@ -144,7 +144,7 @@ def test_a_server_that_is_older_than_declared_takes_all_that_it_can(fake: FakeAp
     with Scene(fake, tmp_path, "8.1") as scene:
         scene.start({POLICY: "allkeys-lru", "log-format": "logfmt", "io-threads": "2"})
         place, newest = scene.place, image_of("9.1")
-        # A value, a change while it runs, and a name that only newer servers have; a cluster's own value is a fourth.
+        # Three things that need 9.1: a new value, a setting that became mutable, and a new setting.
         newer = {"log-format": "json", "io-threads": "3", "cluster-slot-migration-log-max-len": "9"}
         scene.declare({POLICY: "volatile-ttl", **newer}, image=newest)
         eventually(lambda: place.told(POLICY) == "volatile-ttl", lambda: scene.logs)
@@ -157,7 +157,7 @@ def test_a_server_that_is_older_than_declared_takes_all_that_it_can(fake: FakeAp
         assert place.told("log-format") == "legacy"
         assert scene.events() == []
         assert "WARNING" not in scene.logs
-        # A value that no server takes is refused as a whole, as ever.
+        # A value that no version accepts still causes the whole change to be rejected.
         scene.declare({POLICY: "allkeys-lru"}, raw={"slowlog-max-len": "many"}, image=newest)
         eventually(scene.events, lambda: scene.logs)
         assert place.told(POLICY) == "noeviction"
@@ -222,7 +222,7 @@ def test_a_changed_password_is_taken_under_load_and_nobody_is_locked_out(
         ended, failures, written = threading.Event(), list[Exception](), [0]
 
         def load() -> None:
-            """One client that stays, and one that comes anew each time with what the Secret says before the change."""
+            """Write over one persistent connection, and over new connections that use the old password."""
             with primary.client(first) as staying:
                 while not ended.is_set():
                     try:
@@ -240,7 +240,7 @@ def test_a_changed_password_is_taken_under_load_and_nobody_is_locked_out(
         changed_at = time.monotonic()
         scene.keep(second)
         eventually(lambda: accepts(primary, second) and accepts(replica, second), lambda: scene.logs)
-        # The former one is good for `old_s` more at least; whoever comes later has had the time to read the Secret.
+        # The old password stays valid for at least `old_s`. Later clients are expected to have reread the Secret.
         until[0] = changed_at + PACE.old_s / 2
         eventually(lambda: replica.found("primaryauth") == second, lambda: scene.logs)
         eventually(lambda: not accepts(primary, first) and not accepts(replica, first), lambda: scene.logs)
@@ -250,14 +250,14 @@ def test_a_changed_password_is_taken_under_load_and_nobody_is_locked_out(
         assert failures == []
         assert written[0] > 0
         with replica.client(second) as client:
-            told = client.info("replication")
-            assert told["master_link_status"] == "up"
-            assert int(told["master_sync_in_progress"]) == 0
+            reported = client.info("replication")
+            assert reported["master_link_status"] == "up"
+            assert int(reported["master_sync_in_progress"]) == 0
         with primary.client(second) as client:
             count = client.get("staying")
             assert client.execute_command("CLIENT", "KILL", "TYPE", "replica") == 1
             assert client.info("stats")["sync_full"] == 1, "replication was never begun anew"
-        # The replica signs in again, with the new password: there is no other any more.
+        # The replica must reconnect with the new password, because the old one is gone.
         with replica.client(second) as client:
             eventually(lambda: client.info("replication")["master_link_status"] == "up", lambda: scene.logs)
             assert client.execute_command("GET", "staying") == count
@@ -274,21 +274,21 @@ def test_a_changed_password_is_taken_under_load_and_nobody_is_locked_out(
 def test_the_former_password_stays_while_a_member_has_not_heard_of_the_new_one(fake: FakeApi, tmp_path: Path) -> None:
     with Scene(fake, tmp_path, LINES[0], members=2) as scene:
         scene.start({})
-        told, deaf = scene.places
+        updated, stale = scene.places
         first = scene.password
-        # Its agent is frozen: it goes on with what it had.
-        deaf.stopping.set()
-        assert deaf.thread is not None
-        deaf.thread.join(10)
+        # Stop the second member's sync thread, so that it keeps the old password.
+        stale.stopping.set()
+        assert stale.thread is not None
+        stale.thread.join(10)
         scene.keep(b"second")
-        eventually(lambda: accepts(told, b"second"), lambda: scene.logs)
+        eventually(lambda: accepts(updated, b"second"), lambda: scene.logs)
         time.sleep(PACE.old_s + 1)
-        assert accepts(told, first)
-        assert told.found("primaryauth") == b"first", "the deaf one would refuse the new one"
-        deaf.stopping.clear()
-        deaf.sync(fake, scene.variables)
-        eventually(lambda: not accepts(told, first) and not accepts(deaf, first), lambda: scene.logs)
-        assert told.found("primaryauth") == b"second"
+        assert accepts(updated, first)
+        assert updated.found("primaryauth") == b"first", "the deaf one would refuse the new one"
+        stale.stopping.clear()
+        stale.sync(fake, scene.variables)
+        eventually(lambda: not accepts(updated, first) and not accepts(stale, first), lambda: scene.logs)
+        assert updated.found("primaryauth") == b"second"
 
 
 def accepts(place: Place, password: bytes) -> bool:

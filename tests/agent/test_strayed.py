@@ -1,4 +1,4 @@
-"""A replica that took writes of its own, with real servers."""
+"""`copy_anew` with real servers: a forced full resync discards a replica's own writes, but never a primary's data."""
 
 from __future__ import annotations
 

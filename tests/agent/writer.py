@@ -1,4 +1,4 @@
-"""A client that writes to one shard all the time, and keeps what was acknowledged."""
+"""A background writer for one shard that records confirmed writes and the longest write gap."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ PAUSE_S = 0.005
 
 
 class Writer(Background):
-    """Writes to whichever member of a shard takes it, each write waited for by WAIT 1. A context manager.
+    """A context manager that writes to whichever member of a shard accepts writes, with `WAIT 1` after each.
 
-    `acked` are the keys that a replica had too; `gap_s` is the longest time between two writes that were acknowledged.
+    `acked` holds the writes that a replica confirmed. `gap_s` is the longest time between two accepted writes.
     """
 
     def __init__(self, pods: Pods, shard: int) -> None:
@@ -29,13 +29,13 @@ class Writer(Background):
         self.gap_s = 0.0
 
     def lost(self, member: Member) -> list[str]:
-        """The acknowledged writes that a member doesn't have."""
+        """Return the confirmed keys that are missing or wrong on a member."""
         with self._pods.client(member) as client:
             client.readonly()
             return [key for key, value in self.acked.items() if client.get(key) != value]
 
     def _run(self) -> None:
-        # Other keys than those that a test writes by itself.
+        # Start above the key numbers that the tests use.
         number, last_at = 10_000, time.monotonic()
         clients = {member: self._pods.client(member) for member in self._members}
         first = self._members[0]
@@ -48,10 +48,10 @@ class Writer(Background):
                     first = member
                     break
             time.sleep(PAUSE_S)
-        self.gap_s = max(self.gap_s, time.monotonic() - last_at)  # It may still wait.
+        self.gap_s = max(self.gap_s, time.monotonic() - last_at)  # include a gap that is still open
 
     def _write(self, client: valkey.Valkey, key: str, value: str) -> bool:
-        """Whether the server took it; noted as acknowledged where a replica has it too."""
+        """Return whether the server accepted the write. Record it in `acked` if a replica confirmed it."""
         try:
             client.set(key, value)
         except valkey.ValkeyError:

@@ -1,4 +1,4 @@
-"""Agents of a dataset without automatic failover, with real servers."""
+"""Faults in the `replica` topology without automatic failover, with real agents and servers."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ LOG = {"appendonly": "yes", "appendfsync": "always"}
 
 
 def promote(pods: DatasetPods) -> None:
-    """An `up` while a member is away: it makes another one the primary, and waits for that member in vain."""
+    """Run `up` while s0-0 is down. It promotes another member, then times out waiting for s0-0."""
     with pytest.raises(DeadlineExceeded, match="s0-0"):
         pods.up(deadline_s=PATIENCE_S + 4)
 
@@ -52,12 +52,12 @@ def test_after_kill_9_of_the_primary_one_with_all_data_takes_writes_again(line: 
         pods.pods[FIRST].kill_server()
         eventually(lambda: pods.settled() and pods.held_by(pods.primaries()[0], keys), pods, 90)
         assert all(pods.held_by(member, keys) for member in ALL)
-        # Why a StatefulSet can't create a Pod stands in its events only, which an agent may not list.
+        # The only denied request is listing Events, which the diagnosis of a missing Pod attempts.
         assert {path.rpartition("/")[2] for _, path in pods.asked_without_right()} <= {"events"}
 
 
 def test_who_is_stopped_for_a_pause_keeps_its_role(line: str) -> None:
-    """Else a replica that stops a moment later would have it, and writes that are on no other disk."""
+    """Otherwise a replica that stops slightly later would be promoted, and accept writes that no other disk has."""
     with pods_of(line, TWO_REPLICAS) as pods:
         pods.start()
         pods.up()
@@ -100,7 +100,7 @@ def test_a_former_primary_that_comes_back_joins_as_a_replica(line: str, disk: st
 
 
 def test_agents_promote_nobody_beside_a_primary_that_they_only_don_t_reach() -> None:
-    """It may take writes still, and nobody could stop it: that is what `automaticFailover` is for."""
+    """The unreachable primary may still accept writes, and only `automaticFailover` can fence it."""
     with pods_of("9.1", TWO_REPLICAS) as pods:
         pods.start()
         pods.up()
@@ -114,7 +114,7 @@ def test_agents_promote_nobody_beside_a_primary_that_they_only_don_t_reach() -> 
 
 
 def test_who_was_promoted_by_hand_in_the_place_of_a_lost_primary_stays() -> None:
-    """That one comes back while an agent still heals, and takes itself for the primary."""
+    """The old primary resumes, still in the primary role, while an agent is reconciling."""
     with pods_of("9.1", TWO_REPLICAS) as pods:
         pods.start()
         pods.up()

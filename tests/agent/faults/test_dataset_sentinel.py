@@ -1,4 +1,4 @@
-"""Agents of a dataset that Sentinels watch, with real servers and Sentinels."""
+"""Faults in the `failover` topology, with real agents, servers and Sentinels."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_clients_follow_a_failover_and_the_former_primary_comes_back_as_a_replic
         eventually(lambda: pods.settled(watching.named()), pods, 90)
         assert watching.named() in (SECOND, THIRD)
         assert all(pods.held_by(member, keys) for member in ALL)
-        # Why a StatefulSet can't create a Pod stands in its events only, which an agent may not list.
+        # The only denied request is listing Events, which the diagnosis of a missing Pod attempts.
         assert {path.rpartition("/")[2] for _, path in pods.asked_without_right()} <= {"events"}
 
 
@@ -51,7 +51,7 @@ def test_a_primary_that_is_to_stop_hands_over_first(line: str) -> None:
 
 
 def test_sentinels_that_were_told_to_forget_it_are_not_told_again_by_who_stops() -> None:
-    """So it is when an instance is destroyed whose Sentinels stay. They would monitor it for ever."""
+    """This happens when an instance is destroyed and its Sentinels remain. They would monitor it forever."""
     with watched("9.1") as (pods, watching):
         mark_destroying(pods.api, NAMESPACE, INSTANCE, OWNER)
         watching.tell_all("SENTINEL REMOVE", NAME)
@@ -89,7 +89,7 @@ def test_sentinels_and_pods_at_once(line: str, *, persistent: bool, forgetful: b
 
 @pytest.mark.parametrize("away_s", [0.3, 6.0])
 def test_a_single_member_comes_back_by_itself(away_s: float) -> None:
-    """Also when its Sentinels have tried to fail over meanwhile, and found nobody."""
+    """The member must also recover after the Sentinels have attempted a failover and found no replica."""
     with watched("9.1", replicas=0, persistent=True, appendonly="yes", appendfsync="always") as (pods, watching):
         keys = pods.fill()
         pods.pods[FIRST].restart_s = away_s
@@ -115,14 +115,14 @@ def test_a_sentinel_that_forgot_the_name_is_told_again(line: str) -> None:
 
 
 def test_a_replica_is_passed_over_no_longer_than_a_handover_takes() -> None:
-    """An `up` that was killed in one leaves it so: Sentinels would promote another, also where that has less."""
+    """A killed switchover can leave `replica-priority` raised, so Sentinels would prefer a replica with less data."""
     with watched("9.1") as (pods, _):
         pods.ask(THIRD, "CONFIG", "SET", "replica-priority", 101)
         eventually(lambda: pods.info(THIRD)["slave_priority"] == "100", pods, 90)
 
 
 def test_sentinels_that_were_reset_while_the_primary_is_lost() -> None:
-    """They can't fail over any more: they know no replica."""
+    """After `SENTINEL RESET` the Sentinels know no replica, so they cannot fail over on their own."""
     with watched("9.1") as (pods, watching):
         keys = pods.fill()
         pods.take_away(FIRST)
@@ -134,7 +134,7 @@ def test_sentinels_that_were_reset_while_the_primary_is_lost() -> None:
 
 
 def test_a_sentinel_that_alone_knows_the_lost_primary() -> None:
-    """The others have forgotten the name, and don't vote."""
+    """The other Sentinels no longer monitor the primary, so they do not vote."""
     with watched("9.1") as (pods, watching):
         keys = pods.fill()
         pods.take_away(FIRST)
@@ -161,31 +161,35 @@ def test_a_changed_password_of_the_sentinels_is_taken_beside_the_former_one() ->
 
 
 def test_sentinels_that_came_to_another_server_in_the_place_of_a_replica() -> None:
-    """It lets them in as well, so that they would stay there, and not notice when the replica is lost."""
+    """The wrong server accepts their credentials, so they would stay connected and miss a failure of the replica."""
     with watched("9.1") as (pods, watching):
         hosts, name = pods.root / "hosts", pods.pods[SECOND].host
-        right = hosts.read_text()
+        original = hosts.read_text()
 
         def asked(member: Member) -> int:
-            """How many Sentinels ask this server where they take the second one to be."""
+            """Return how many Sentinels reach this member's server under the hostname of the second member."""
             with pods.client(member) as client:
                 run_id = client.info("server")["run_id"]
-            return sum((host, told) == (name, run_id) for word in watching.asked().words for host, told, _ in word.runs)
+            return sum(
+                (host, reported_id) == (name, run_id)
+                for report in watching.asked().words
+                for host, reported_id, _ in report.runs
+            )
 
         assert asked(SECOND) == 3
-        hosts.write_text(right.replace(f"{pods.pods[SECOND].address} ", f"{pods.pods[THIRD].address} "))
+        hosts.write_text(original.replace(f"{pods.pods[SECOND].address} ", f"{pods.pods[THIRD].address} "))
         pods.ask(SECOND, "CLIENT", "KILL", "USER", SENTINEL)
         eventually(lambda: asked(THIRD) == 3, pods)
-        hosts.write_text(right)
+        hosts.write_text(original)
         eventually(lambda: asked(SECOND) == 3, pods, 90)
 
 
 def test_sentinels_that_a_replica_let_in_too_late() -> None:
-    """They stay where they were refused. So they do at a server of another instance that had the replica's address."""
+    """Sentinels keep a connection whose AUTH failed, as when another instance's server had the replica's address."""
     with watched("9.1", down_after_ms=5000) as (pods, watching):
 
         def refused() -> int:
-            return sum(word.refused for word in watching.asked().words)
+            return sum(report.refused for report in watching.asked().words)
 
         pods.ask(SECOND, "ACL", "SETUSER", SENTINEL, "resetpass")
         pods.ask(SECOND, "CLIENT", "KILL", "USER", SENTINEL)

@@ -1,6 +1,6 @@
-"""A Lease says who takes writes: with real servers, while each part in turn is killed, frozen, or cut off.
+"""Lease failover with real servers, while each component in turn is killed, frozen or partitioned.
 
-Clients write to every member's own address all the time. At no moment may two of them take it.
+Clients write to every member directly throughout. Two members must never accept writes at the same time.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from valkeyctl.kube.primary_lease import read_primacy, wish_for
 
 ZERO, ONE, TWO = (Member(0, ordinal) for ordinal in range(3))
 SLACK_S = 3.0
-"""For a machine that is busy with other tests; what it takes at its best is measured in bench."""
+"""A margin for a machine that is busy with other tests. `bench/` measures the real times."""
 
 
 @pytest.fixture
@@ -38,7 +38,7 @@ def everywhere(arbiters: Arbiters) -> Iterator[Everywhere]:
 
 
 def taken_over(arbiters: Arbiters, everywhere: Everywhere, since: float) -> float:
-    """Wait until another than the first takes writes; how long nobody did."""
+    """Wait until a member other than s0-0 accepts writes, and return the longest write gap in seconds."""
     arbiters.eventually(lambda: everywhere.after(since, but=ZERO))
     return everywhere.gap_s(since)
 
@@ -46,10 +46,10 @@ def taken_over(arbiters: Arbiters, everywhere: Everywhere, since: float) -> floa
 def test_the_role_is_moved_by_a_wish(line: str) -> None:
     with Arbiters(line) as arbiters, Everywhere(arbiters) as everywhere:
         arbiters.eventually(lambda: everywhere.turns() == [ZERO])
-        began, api = time.monotonic(), connect(arbiters.api.kubeconfig, None)
+        started, api = time.monotonic(), connect(arbiters.api.kubeconfig, None)
 
         def moved() -> bool:
-            """Wishes again, as `up` does, where the primary has taken the Lease back: the wish is gone then."""
+            """Return whether s0-2 is the primary. Like `pulumi up`, repeat a switchover request that was dropped."""
             lease = read_primacy(api, NAMESPACE, INSTANCE)
             if lease is not None and lease.wish is None and lease.holder is not None and lease.holder.member == ZERO:
                 wish_for(api, NAMESPACE, INSTANCE, TWO)
@@ -58,7 +58,7 @@ def test_the_role_is_moved_by_a_wish(line: str) -> None:
         arbiters.eventually(moved)
         arbiters.eventually(lambda: arbiters.settled() and arbiters.holder.endswith("s0-2"))
         assert everywhere.turns() == [ZERO, TWO]
-        assert everywhere.gap_s(began) < 1.0 + SLACK_S
+        assert everywhere.gap_s(started) < 1.0 + SLACK_S
         assert everywhere.lost(TWO, before=time.monotonic() - 1.0) == []
 
 
@@ -134,7 +134,7 @@ def test_a_server_and_its_agent_frozen_together(arbiters: Arbiters, everywhere: 
 
 
 def test_without_the_api_server_the_primary_goes_on(arbiters: Arbiters, everywhere: Everywhere) -> None:
-    cut, stream = time.monotonic(), arbiters.role(ZERO)["master_replid"]
+    cut, replication_id = time.monotonic(), arbiters.role(ZERO)["master_replid"]
     for relay in arbiters.to_api.values():
         relay.cut.set()
     time.sleep(4 * DURATION_S)
@@ -144,16 +144,16 @@ def test_without_the_api_server_the_primary_goes_on(arbiters: Arbiters, everywhe
         relay.cut.clear()
     time.sleep(2 * DURATION_S)
     assert everywhere.turns() == [ZERO]
-    assert arbiters.role(ZERO)["master_replid"] == stream, "it was stopped meanwhile"
+    assert arbiters.role(ZERO)["master_replid"] == replication_id, "it was stopped meanwhile"
     assert arbiters.settled()
 
 
 def test_cut_off_from_the_api_server_alone_it_goes_on(arbiters: Arbiters, everywhere: Everywhere) -> None:
-    cut, stream = time.monotonic(), arbiters.role(ZERO)["master_replid"]
+    cut, replication_id = time.monotonic(), arbiters.role(ZERO)["master_replid"]
     arbiters.to_api[ZERO].cut.set()
     time.sleep(4 * DURATION_S)
     assert everywhere.turns() == [ZERO]
-    assert arbiters.role(ZERO)["master_replid"] == stream, "it was stopped meanwhile"
+    assert arbiters.role(ZERO)["master_replid"] == replication_id, "it was stopped meanwhile"
     assert everywhere.gap_s(cut) < SLACK_S
 
 
@@ -189,7 +189,7 @@ def test_cut_off_from_everybody_it_stops_in_time(arbiters: Arbiters, everywhere:
 
 
 def test_cut_off_from_the_other_pods_alone_it_gives_its_role_to_them(line: str) -> None:
-    """It reaches the API server, and would renew its Lease for ever, though its server refuses writes."""
+    """The primary still reaches the API server, so it could renew its Lease forever while rejecting all writes."""
     settings = {"min-replicas-to-write": "1", "min-replicas-max-lag": str(DURATION_S // 2), "repl-timeout": "60"}
     with Arbiters(line, settings=settings) as arbiters, Everywhere(arbiters) as everywhere:
         arbiters.eventually(lambda: everywhere.turns() == [ZERO])
