@@ -1,4 +1,4 @@
-"""Writers in the cluster that go on while things happen: what was acknowledged, by whom, and the longest gap."""
+"""Background writers in the client Pod, which record acknowledged writes, write gaps and split brain during a test."""
 
 import itertools
 import json
@@ -13,19 +13,24 @@ from typing import Any
 
 from tests.e2e.harness.environment import environment
 
-_STOP = "/tmp/stop-{writer}"  # noqa: S108 - in the client's own Pod
+_STOP = "/tmp/stop-{writer}"  # noqa: S108 - private to the client Pod
 END_S = 60
 #: A writer without an acknowledged write for this long is considered hung. `bench/` measures the real write gaps.
 STALL_TIMEOUT_MS = 45_000
-#: Each writer has numbers of its own: what another one wrote can't stand in for a loss.
+# Each writer gets its own range of key numbers, so that another writer's keys cannot mask a lost write.
 _FIRST = itertools.count(100_000_000, 10_000_000)
 
 
 @dataclass
 class Record:
-    """Filled in when the writer has ended. `gap_ms`: the longest time between two acknowledged writes.
+    """The results of a writer, filled in when it has stopped.
 
-    `waited_ms`: the same without the time in which the machine didn't run the writer itself.
+    Attributes:
+        acknowledged: The numbers of the acknowledged writes, excluding those that `WAIT` did not confirm.
+        gap_ms: The longest time without an acknowledged write.
+        waited_ms: The longest gap, excluding the time in which the writer itself was not scheduled.
+        gap_at_s: When the longest gap between two writes began, relative to the writer's start.
+        errors: The number of failed attempts, by exception name.
     """
 
     acknowledged: tuple[int, ...] = ()
@@ -37,7 +42,7 @@ class Record:
 
 @dataclass(frozen=True)
 class Taken:
-    """A write that a server took: its number, and when it was sent and acknowledged, in seconds of one clock."""
+    """An accepted write: its number, and when it was sent and acknowledged, in seconds on a shared monotonic clock."""
 
     number: int
     sent_s: float
@@ -46,26 +51,29 @@ class Taken:
 
 @dataclass
 class Rivals:
-    """Filled in when the writer has ended: what each server took, at its own address, in the order of time."""
+    """The writes that each server accepted, by address and in time order. Filled in when the writers have stopped."""
 
     taken: dict[str, list[Taken]] = field(default_factory=dict[str, list[Taken]])
 
 
 def side_by_side(found: Iterable[Rivals]) -> list[str]:
-    """Which server took a write that was sent when its successor had acknowledged one already, in words."""
-    taken: dict[str, list[Taken]] = {}
+    """Describe each server that accepted a write sent after its successor's first acknowledgment (split brain).
+
+    Raises AssertionError if fewer than two servers accepted writes, which means that no failover happened.
+    """
+    accepted: dict[str, list[Taken]] = {}
     for rivals in found:
         for host, writes in rivals.taken.items():
-            taken.setdefault(host, []).extend(writes)
-    began = {host: min(each.acknowledged_s for each in writes) for host, writes in taken.items() if writes}
-    assert len(began) > 1, f"nobody took over: {began}"
-    wrong: list[str] = []
-    for former, successor in pairwise(sorted(began, key=began.__getitem__)):
-        late = [each for each in taken[former] if each.sent_s > began[successor]]
+            accepted.setdefault(host, []).extend(writes)
+    first_ack_s = {host: min(write.acknowledged_s for write in writes) for host, writes in accepted.items() if writes}
+    assert len(first_ack_s) > 1, f"nobody took over: {first_ack_s}"
+    problems: list[str] = []
+    for former, successor in pairwise(sorted(first_ack_s, key=first_ack_s.__getitem__)):
+        late = [write for write in accepted[former] if write.sent_s > first_ack_s[successor]]
         if late:
-            spent = max(each.sent_s for each in late) - began[successor]
-            wrong.append(f"{former} took {len(late)} writes in the {spent:.2f} s after {successor} had taken over")
-    return wrong
+            spent = max(write.sent_s for write in late) - first_ack_s[successor]
+            problems.append(f"{former} took {len(late)} writes in the {spent:.2f} s after {successor} had taken over")
+    return problems
 
 
 @contextmanager
@@ -89,18 +97,18 @@ def writing(
     Raises AssertionError if no write was acknowledged at all, or none for longer than `most_gap_ms` (None: no limit).
     """
     record, first = Record(), next(_FIRST)
-    run = _left_alone if alone else _running
+    run = _run_detached if alone else _running
     recovery_s = END_S if must_recover else 0
     command, options = ["record", host, str(first), str(every_ms)], [str(wait), str(recovery_s)]
-    with run(namespace, pod, command, options, END_S + recovery_s) as told:
+    with run(namespace, pod, command, options, END_S + recovery_s) as result:
         yield record
-    missing = frozenset(told["unconfirmed"])
-    numbers = range(told["first"], told["first"] + told["acknowledged"])
+    missing = frozenset(result["unconfirmed"])
+    numbers = range(result["first"], result["first"] + result["acknowledged"])
     record.acknowledged = tuple(number for number in numbers if number not in missing)
-    record.gap_ms, record.waited_ms = told["gap_ms"], told["waited_ms"]
-    record.gap_at_s, record.errors = told["gap_at_s"], told["errors"]
+    record.gap_ms, record.waited_ms = result["gap_ms"], result["waited_ms"]
+    record.gap_at_s, record.errors = result["gap_at_s"], result["errors"]
     assert record.acknowledged, f"no write was acknowledged: {record}"
-    assert told["recovered"] or not must_recover, f"the writer did not recover within {END_S} s: {record.errors}"
+    assert result["recovered"] or not must_recover, f"the writer did not recover within {END_S} s: {record.errors}"
     hung = most_gap_ms is not None and record.gap_ms > most_gap_ms
     assert not hung, f"nothing was written for {record.gap_ms / 1000:.1f} s: {record.errors}"
 
@@ -109,15 +117,15 @@ def writing(
 def rivalling(
     namespace: str, pod: str, hosts: Iterable[str], *, every_ms: float = 20, end_s: float = END_S
 ) -> Generator[Rivals]:
-    """Writes to each of these servers at its own address, for as long as the block runs; complete after it."""
+    """Write to each of these servers directly during the block. The result is complete when the block has ended."""
     found, first = Rivals(), next(_FIRST)
-    with _left_alone(namespace, pod, ["rivals", ",".join(hosts), str(first), str(every_ms)], [], end_s) as told:
+    with _run_detached(namespace, pod, ["rivals", ",".join(hosts), str(first), str(every_ms)], [], end_s) as result:
         yield found
-    found.taken = {host: [Taken(*each) for each in writes] for host, writes in told.items()}
+    found.taken = {host: [Taken(*write) for write in writes] for host, writes in result.items()}
 
 
 def _shell(namespace: str, pod: str, script: str) -> str:
-    done = subprocess.run(
+    completed = subprocess.run(
         ["kubectl", "exec", "-n", namespace, pod, "-c", "client", "--", "sh", "-c", script],
         env=environment(),
         capture_output=True,
@@ -125,36 +133,36 @@ def _shell(namespace: str, pod: str, script: str) -> str:
         check=False,
         timeout=2 * END_S,
     )
-    assert done.returncode == 0, f"{script}: {done.stdout[:500]}{done.stderr}"
-    return done.stdout
+    assert completed.returncode == 0, f"{script}: {completed.stdout[:500]}{completed.stderr}"
+    return completed.stdout
 
 
-def _told(namespace: str, pod: str, script: str) -> Any:
-    """The JSON that a script prints; it may run twice, as `Kube.execute_again` says."""
+def _read_json(namespace: str, pod: str, script: str) -> Any:
+    """Run a script and parse its JSON output. Runs it again if kubectl loses the output (see `Kube.execute_again`)."""
     return json.loads(_shell(namespace, pod, script) or _shell(namespace, pod, script))
 
 
 @contextmanager
-def _left_alone(
+def _run_detached(
     namespace: str, pod: str, command: list[str], more: list[str], end_s: float
 ) -> Generator[dict[str, Any]]:
-    """As `_running`; it goes on, and what it has found stays, while its node or the API server can't be reached."""
+    """Run a command as `_run_attached` does, but detached, so that it survives a node partition or API outage."""
     stop = _STOP.format(writer=uuid.uuid4().hex)
     writer = shlex.join(["python", "/client/client.py", *command, stop, *more])
     begun = f"n=0; until grep -qs started {stop}.err; do n=$((n+1)); [ $n -le {END_S} ] || exit 1; sleep 0.5; done"
     _shell(namespace, pod, f"{writer} >{stop}.out 2>{stop}.err </dev/null & {begun}")
-    told: dict[str, Any] = {}
-    yield told
-    # It prints all at once, at its end.
+    result: dict[str, Any] = {}
+    yield result
+    # The writer prints its result all at once when it exits.
     waiting = f"n=0; while [ ! -s {stop}.out ] && [ $n -lt {end_s:.0f} ]; do n=$((n+1)); sleep 1; done"
-    told.update(_told(namespace, pod, f"touch {stop}; {waiting}; sleep 1; cat {stop}.out"))
+    result.update(_read_json(namespace, pod, f"touch {stop}; {waiting}; sleep 1; cat {stop}.out"))
 
 
 @contextmanager
 def _running(namespace: str, pod: str, command: list[str], more: list[str], end_s: float) -> Generator[dict[str, Any]]:
-    """A command of the client's script for as long as the block runs; what it printed is complete after it."""
+    """Run a `client_script` command during the block. The yielded dict holds its result when the block has ended."""
     stop = _STOP.format(writer=uuid.uuid4().hex)
-    # Into a file, which can be read again: a writer can't be run again where kubectl loses what it said.
+    # Write the result to a file, which can be read again if kubectl loses the output.
     inside = ["sh", "-c", f'exec "$@" >{stop}.out', "sh", "python", "/client/client.py", *command, stop, *more]
     process = subprocess.Popen(
         ["kubectl", "exec", "-n", namespace, pod, "-c", "client", "--", *inside],
@@ -164,19 +172,19 @@ def _running(namespace: str, pod: str, command: list[str], more: list[str], end_
         text=True,
     )
     assert process.stderr is not None
-    said = process.stderr.readline()
-    assert said == "started\n", f"the writer didn't start: {said}{process.communicate()[1]}"
-    told: dict[str, Any] = {}
+    first_line = process.stderr.readline()
+    assert first_line == "started\n", f"the writer didn't start: {first_line}{process.communicate()[1]}"
+    result: dict[str, Any] = {}
     try:
-        yield told
-        told.update(_end(process, namespace, pod, stop, end_s))
+        yield result
+        result.update(_stop_writer(process, namespace, pod, stop, end_s))
     finally:
         with suppress(ProcessLookupError):
             process.kill()
         process.wait()
 
 
-def _end(process: subprocess.Popen[str], namespace: str, pod: str, stop: str, end_s: float) -> dict[str, Any]:
+def _stop_writer(process: subprocess.Popen[str], namespace: str, pod: str, stop: str, end_s: float) -> dict[str, Any]:
     subprocess.run(
         ["kubectl", "exec", "-n", namespace, pod, "-c", "client", "--", "touch", stop],
         env=environment(),
@@ -185,4 +193,4 @@ def _end(process: subprocess.Popen[str], namespace: str, pod: str, stop: str, en
     )
     _, err = process.communicate(timeout=end_s)
     assert process.returncode == 0, f"the writer failed: {err}"
-    return _told(namespace, pod, f"cat {stop}.out")
+    return _read_json(namespace, pod, f"cat {stop}.out")
