@@ -78,8 +78,8 @@ class Relay:
             return
         outgoing.settimeout(None)
         self._open.append(outgoing)
-        for item, other in ((came, outgoing), (outgoing, came)):
-            threading.Thread(target=self._forward, args=(item, other), daemon=True).start()
+        for source, target in ((came, outgoing), (outgoing, came)):
+            threading.Thread(target=self._forward, args=(source, target), daemon=True).start()
 
     def _forward(self, one: socket.socket, other: socket.socket) -> None:
         try:

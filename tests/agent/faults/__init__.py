@@ -1,0 +1,1 @@
+"""Fault injection tests for replication groups, with real agents and servers."""

@@ -152,7 +152,7 @@ def test_change_to_a_deployed_stack_passes_its_profile(sandbox: Sandbox, kube: K
 
 @pytest.fixture(scope="module")
 def production(module_sandbox: Sandbox) -> Environment:
-    """The prod stack, not deployed, with one cluster and one failover instance that both pass the profile."""
+    """Return the prod stack, not deployed, with a cluster and a failover instance that both pass the profile."""
     environment = Environment(module_sandbox, "prod")
     environment.config["valkey:instances"] = {
         "catalog": {**environment.config["valkey:instances"]["catalog"], "shards": 3},

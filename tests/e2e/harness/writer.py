@@ -97,7 +97,7 @@ def writing(
     Raises AssertionError if no write was acknowledged at all, or none for longer than `most_gap_ms` (None: no limit).
     """
     record, first = Record(), next(_FIRST)
-    run = _run_detached if alone else _running
+    run = _run_detached if alone else _run_attached
     recovery_s = END_S if must_recover else 0
     command, options = ["record", host, str(first), str(every_ms)], [str(wait), str(recovery_s)]
     with run(namespace, pod, command, options, END_S + recovery_s) as result:
@@ -159,7 +159,9 @@ def _run_detached(
 
 
 @contextmanager
-def _running(namespace: str, pod: str, command: list[str], more: list[str], end_s: float) -> Generator[dict[str, Any]]:
+def _run_attached(
+    namespace: str, pod: str, command: list[str], more: list[str], end_s: float
+) -> Generator[dict[str, Any]]:
     """Run a `client_script` command during the block. The yielded dict holds its result when the block has ended."""
     stop = _STOP.format(writer=uuid.uuid4().hex)
     # Write the result to a file, which can be read again if kubectl loses the output.
