@@ -99,7 +99,9 @@ def test_all_servers(line: str, settings: dict[str, str]) -> None:
             time.sleep(2.5)  # wait for the AOF fsync
         for pod in pods.pods.values():
             pod.kill_server()
-        eventually(lambda: all("DOWN" not in str(pods.ask(m, "CLUSTER", "INFO")) for m in SPEC.members), pods, 60)
+        eventually(
+            lambda: all("cluster_state:ok" in str(pods.ask(m, "CLUSTER", "INFO")) for m in SPEC.members), pods, 60
+        )
         eventually(lambda: scenes.ready(pods), pods, 60)
         for shard in range(3):
             (primary,) = [m for m in SPEC.shard_members(shard) if scenes.is_primary(pods, m)]

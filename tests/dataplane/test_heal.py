@@ -310,7 +310,7 @@ def test_closes_a_slot_that_only_a_replica_still_has_open(line: str) -> None:
         view = scenes.run(fleet, told=reports)
         scenes.assert_ready(fleet, view)
         assert "s0-0: close slot 77" in reports.done
-        assert len(scenes.read(fleet, list(keys))) == len(keys)
+        assert None not in scenes.read(fleet, list(keys)).values()  # some values were overwritten above
 
 
 def await_open(fleet: Fleet, member: Member) -> None:

@@ -26,7 +26,7 @@ def test_what_the_pod_template_gives() -> None:
 
 
 def test_each_cluster_has_a_port_of_its_own_for_the_bus() -> None:
-    """Who is given an address that was another cluster's node's finds nobody there (report C2)."""
+    """Who is given an address that was another cluster's node's finds nobody there."""
     places = [
         {**GIVEN, "INSTANCE": name, "POD_NAME": f"{name}-s2-1", "POD_NAMESPACE": namespace}
         for name in ("sessions", "carts")
@@ -70,7 +70,7 @@ def test_refuses_what_makes_no_sense(changed: dict[str, str], why: str) -> None:
     ],
 )
 def test_only_names_of_the_own_instance_are_members(host: str, member: Member | None) -> None:
-    """Another instance's Pod may have an address of ours (report C2)."""
+    """Another instance's Pod may have an address of ours."""
     assert read_environment(GIVEN).member_named(host) == member
 
 

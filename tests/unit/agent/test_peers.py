@@ -1,4 +1,4 @@
-"""The talk between agents: who is believed, and who isn't (report C2)."""
+"""The talk between agents: who is believed, and who isn't."""
 
 from __future__ import annotations
 

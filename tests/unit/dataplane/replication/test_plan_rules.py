@@ -336,7 +336,7 @@ def test_without_a_record_or_a_follower_a_person_decides_unless_one_has_it_all()
 
 
 def test_a_primary_that_came_back_from_an_old_disk_steps_back_before_another_is_promoted() -> None:
-    """It took nothing since; whoever has more goes on (report F4). At no time are there two."""
+    """It took nothing since; whoever has more goes on. At no time are there two."""
     world = formed()
     server = world.here[A]
     old = History(server.history.replication_id, server.history.offset - 10)
