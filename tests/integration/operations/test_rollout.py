@@ -224,9 +224,9 @@ def test_a_roll_that_is_stopped_after_each_step_is_finished(
 ) -> None:
     keep = ProgressReporter.keep
 
-    def keep_and_stop(account: ProgressReporter, lines: Sequence[str]) -> None:
-        keep(account, lines)
-        if any("replace its Pod" in line or "role over" in line for line in lines):
+    def keep_and_stop(account: ProgressReporter, steps: Sequence[CompletedStep]) -> None:
+        keep(account, steps)
+        if any("replace its Pod" in step.message or "role over" in step.message for step in steps):
             raise Interrupted("pulumi is gone")
 
     for stage in stages(fake, 3, 1, line):
