@@ -14,6 +14,7 @@ from tests.dataplane.writer import Writer
 from tests.integration.operations.test_rollout import Stage, prepared, stages
 from tests.integration.operations.test_upgrade_and_scale import NEW, declare_newer, lines
 from tests.unit.kube.fake_api import FakeApi
+from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.operations.progress import ProgressReporter
 from valkeyctl.providers.preflight import PreflightProvider
 
@@ -32,11 +33,11 @@ def test_an_upgrade_that_is_killed_after_each_step_is_finished_and_loses_nothing
 ) -> None:
     killer, keep, taken = Killer(), ProgressReporter.keep, list[str]()
 
-    def keep_as_a_step(account: ProgressReporter, told: Sequence[str]) -> None:
-        keep(account, told)
-        taken.extend(told)
-        if told:
-            killer.step(told[0])
+    def keep_as_a_step(account: ProgressReporter, steps: Sequence[CompletedStep]) -> None:
+        keep(account, steps)
+        taken.extend(step.message for step in steps)
+        if steps:
+            killer.step(steps[0].message)
 
     for stage in stages(fake, SHARDS, 1, "8.1", volumes=volumes):
         keys, layout = fill(stage.fleet), stage.outs["layout"]
