@@ -137,6 +137,7 @@ class Life:
         for member in spec.leaving:
             self._fleet.servers.pop(member).kill()
         self._fleet.spec = replace(spec, leaving=())
+        self._await_equal_key_counts()
         self._check(self._await_stable())
         self.faults.all_is_right()
 
@@ -156,6 +157,15 @@ class Life:
                 assert in_sync(node, primary)
                 assert node.keys == primary.keys
         self.kept.check()
+
+    def _await_equal_key_counts(self) -> None:
+        """Wait up to `REST_S` for the replicas to catch up: a reconcile ends while they may still lag a little."""
+        deadline = time.monotonic() + REST_S
+        while time.monotonic() < deadline:
+            counts = {(member.shard, node.keys) for member, node in self._observe().nodes.items()}
+            if len(counts) == len({shard for shard, _ in counts}):
+                return
+            time.sleep(0.1)
 
     def _await_stable(self) -> View:
         """Return an observed state that needs no steps, waiting out link failures that the servers repair."""
