@@ -140,7 +140,7 @@ def _slots(value: object) -> dict[int, str]:
             try:
                 SlotSet.parse(text)
             except InvalidSlots as error:
-                reason = ". ".join(part for part in (error.what, error.remedy) if part)
+                reason = ". ".join(part for part in (error.problem, error.remedy) if part)
                 problems.append(Problem((str(key),), ranges, reason))
     refuse(problems)
     return slots

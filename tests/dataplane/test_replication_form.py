@@ -101,7 +101,7 @@ def test_a_server_in_cluster_mode_is_refused_and_left_alone() -> None:
         dataset.options = {"cluster-enabled": "yes"}
         dataset.start(SECOND, replicaof=None)
         error = datasets.blocked(dataset)
-        assert "s0-1 runs in cluster mode" in error.what
+        assert "s0-1 runs in cluster mode" in error.problem
         assert not error.done
         assert dataset.told(FIRST)["role"] == "slave"
 

@@ -109,7 +109,7 @@ def test_empty_disks_of_a_dataset_that_had_keys_need_a_persons_consent() -> None
         dataset.start()
         dataset.spec = spec_of(1, formed=True, persistent=True)
         error = datasets.blocked(dataset)
-        assert "every disk came back empty" in error.what
+        assert "every disk came back empty" in error.problem
         assert "allowDataLoss" in error.remedy
         dataset.spec = spec_of(1, formed=True, persistent=True, accept_data_loss=True)
         assert datasets.primary_of(dataset, datasets.run(dataset)) == FIRST
@@ -158,7 +158,7 @@ def test_of_two_primaries_with_writes_of_their_own_the_recorded_one_stays_or_a_p
         newer = dataset.write(SECOND, "b")
         dataset.write(FIRST, "c")
         error = datasets.blocked(dataset)
-        assert "s0-0 and s0-1 are primaries" in error.what
+        assert "s0-0 and s0-1 are primaries" in error.problem
         assert not error.done
         dataset.spec = spec_of(1, formed=True, last_primary=1)
         assert datasets.primary_of(dataset, datasets.run(dataset)) == SECOND
@@ -175,7 +175,7 @@ def test_a_second_primary_with_other_data_is_left_to_a_person_and_the_rest_is_he
         dataset.follow(THIRD, THIRD)
         dataset.spec = spec_of(2, formed=True, last_primary=0)
         error = datasets.blocked(dataset)
-        assert "s0-1 is a second primary and holds 20 keys" in error.what
+        assert "s0-1 is a second primary and holds 20 keys" in error.problem
         assert dataset.holds(SECOND, other)
         dataset.await_link(THIRD, to=FIRST)
 
@@ -229,7 +229,7 @@ def test_nobody_is_promoted_while_others_reach_the_primary() -> None:
                 progress=Told(),
                 may_go_on=lambda: None,
             )
-        assert "others reach it, so it may be the primary" in raised.value.what
+        assert "others reach it, so it may be the primary" in raised.value.problem
         assert dataset.told(SECOND)["role"] == "slave"
 
 
@@ -268,6 +268,6 @@ def test_the_converge_waits_for_a_pod_that_is_away_and_serves_meanwhile() -> Non
                 may_go_on=lambda: None,
             )
         assert time.monotonic() - began < TIMEOUT_S
-        assert "s0-0: wait until it has a running Pod" in raised.value.what
+        assert "s0-0: wait until it has a running Pod" in raised.value.problem
         roles = [dataset.told(member)["role"] for member in (SECOND, THIRD)]
         assert sorted(map(str, roles)) == ["master", "slave"]

@@ -26,22 +26,39 @@ class WaitReason(Enum):
 class ValkeyctlError(Exception):
     """The base class of errors that are shown to the user without a traceback. Must never contain a secret.
 
+    `str(error)` is one line, for logs and the status. `render` returns the form for a terminal.
+
     Attributes:
         what: What failed.
-        where: The Pod, host or configuration path, or "" if `what` already names it.
+        where: The instance, Pod, host or configuration path, or "" if `what` already names it.
+        cause: Why it failed, as Kubernetes or Valkey reported it, or "" if `what` is self-explanatory.
         remedy: How to fix it, or "".
     """
 
-    def __init__(self, what: str, *, where: str = "", remedy: str = "") -> None:
-        super().__init__(what, where, remedy)
+    def __init__(self, what: str, *, where: str = "", cause: str = "", remedy: str = "") -> None:
+        super().__init__(what, where, cause, remedy)
         self.what = what
         self.where = where
+        self.cause = cause
         self.remedy = remedy
 
     @property
+    def problem(self) -> str:
+        """Return what failed and why, on one line. Use it as the cause of another error."""
+        return f"{self.what}: {self.cause}" if self.cause else self.what
+
+    @property
     def message(self) -> str:
-        """Return the text of the error without its location."""
-        return f"{self.what.rstrip('.')}. {self.remedy}" if self.remedy else self.what
+        """Return the problem and the remedy on one line, without the location."""
+        return f"{self.problem.rstrip('.')}. {self.remedy}" if self.remedy else self.problem
+
+    def render(self) -> str:
+        """Return what failed, the cause and the fix on separate lines. Empty parts are omitted."""
+        lines = [f"{self.where}: {self.what}" if self.where else self.what]
+        for label, text in (("cause:", self.cause), ("fix:  ", self.remedy)):
+            if text:
+                lines.append(f"  {label} " + text.replace("\n", "\n         "))
+        return "\n".join(lines)
 
     def __str__(self) -> str:
         return f"{self.where}: {self.message}" if self.where else self.message
@@ -102,11 +119,12 @@ class _ConvergeEnded(ValkeyctlError):
         what: str,
         *,
         where: str = "",
+        cause: str = "",
         remedy: str = "",
         view: object = None,
         done: tuple[str, ...] = (),
     ) -> None:
-        super().__init__(what, where=where, remedy=remedy)
+        super().__init__(what, where=where, cause=cause, remedy=remedy)
         self.view = view
         self.done = done
 
@@ -127,14 +145,15 @@ class DeadlineExceeded(_ConvergeEnded):
         what: str,
         *,
         where: str = "",
+        cause: str = "",
         remedy: str = "",
         view: object = None,
         done: tuple[str, ...] = (),
         pending: str = "",
         wait_reasons: frozenset[WaitReason] = frozenset(),
     ) -> None:
-        super().__init__(what, where=where, remedy=remedy, view=view, done=done)
-        self.pending = pending or what
+        super().__init__(what, where=where, cause=cause, remedy=remedy, view=view, done=done)
+        self.pending = pending or self.problem
         self.wait_reasons = wait_reasons
 
 

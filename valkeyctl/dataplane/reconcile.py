@@ -163,7 +163,7 @@ class _Run(Generic[ViewT, StepT]):
         step = next(step for step in what.actions if step in self.hopeless)
         error = self.hopeless[step]
         raise errors.Blocked(
-            f"{step.describe()} failed {TRIES} times: {error.what}",
+            f"{step.describe()} failed {TRIES} times: {error.problem}",
             where=error.where,
             remedy=error.remedy,
             view=view,
@@ -182,7 +182,7 @@ class _Run(Generic[ViewT, StepT]):
             return
         blocked = what if isinstance(what, Blocked) else what.blocked
         details = [wait.describe() for wait in what.waits] if isinstance(what, Round) else []
-        details += [f"{step.describe()} failed: {error.what}" for step, error in self.hopeless.items()]
+        details += [f"{step.describe()} failed: {error.problem}" for step, error in self.hopeless.items()]
         missing = "; ".join(details[:10]) or "; ".join(what.describe()[:10] if isinstance(what, Round) else ())
         parts = [missing, blocked.reason if blocked else ""]
         pending = ". ".join(part for part in parts if part)

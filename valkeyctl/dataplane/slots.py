@@ -159,7 +159,7 @@ def parse_layout(declared: Mapping[int, str]) -> Layout:
         try:
             layout.append(SlotSet.parse(declared[shard]))
         except InvalidSlots as e:
-            raise InvalidSlots(e.what, where=f"shard {shard}", remedy=e.remedy) from e
+            raise InvalidSlots(e.problem, where=f"shard {shard}", remedy=e.remedy) from e
     problem = uncovered(tuple(layout))
     if problem:
         raise InvalidSlots(problem)

@@ -48,12 +48,13 @@ class ApiError(KubeError):
         what: str,
         *,
         where: str = "",
+        cause: str = "",
         remedy: str = "",
         status: int = 0,
         reason: str = "",
         server_message: str = "",
     ) -> None:
-        super().__init__(what, where=where, remedy=remedy)
+        super().__init__(what, where=where, cause=cause, remedy=remedy)
         self.status = status
         self.reason = reason
         self.server_message = server_message

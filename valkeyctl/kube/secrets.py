@@ -55,7 +55,7 @@ def read_credentials(
     except SecretMissing as error:
         if not generated:
             raise
-        raise SecretMissing(error.what, where="the generated password", remedy=_GENERATED_REMEDY) from error
+        raise SecretMissing(error.problem, where="the generated password", remedy=_GENERATED_REMEDY) from error
 
 
 def read_certificates(api: Api, namespace: str, name: str, hint: str = "tls.secretName") -> Certificates:

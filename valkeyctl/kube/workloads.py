@@ -39,7 +39,7 @@ def evict(api: Api, namespace: str, pod: str, *, uid: str) -> str:
     except ApiBusy as error:
         if error.status != TOO_MANY_REQUESTS:
             raise
-        return error.server_message or error.what
+        return error.server_message or error.problem
     return ""
 
 

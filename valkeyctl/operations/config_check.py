@@ -91,11 +91,11 @@ def start_once(api: Api, trial: DryRun, tell: Callable[[str], None]) -> Outcome:
     try:
         api.create(jobs, _job(name, trial))
     except KubeError as error:
-        return Outcome(untried=error.what)
+        return Outcome(untried=error.problem)
     try:
         return _wait(api, trial, name, tell)
     except KubeError as error:
-        return Outcome(untried=error.what)
+        return Outcome(untried=error.problem)
     finally:
         with suppress(KubeError):  # The Job's TTL removes it otherwise.
             api.delete(f"{jobs}/{name}")

@@ -272,7 +272,7 @@ def refuse_other_password(
         name, key = str(credentials["secretName"]), str(credentials.get("key") or "password")
         owner = place.owner if name == secret_name(place.instance) else ""
         raise ChangeRefused(
-            f"the servers run with the password in Secret '{old['secretName']}', and {error.what}",
+            f"the servers run with the password in Secret '{old['secretName']}', and {error.problem}",
             where="auth.passwordSecret",
             remedy="Put `auth` back as it was, or copy their password first:\n"
             + copying(place.namespace, matching_pods, name, key, owner=owner),

@@ -125,7 +125,7 @@ def delete_namespace(
         try:
             blockers = contents(api.patient(_BUSY_S), name, lambda kind, item: _is_transient(kind, item, owner))
         except ApiForbidden as error:
-            return f"namespace {name} stays: what is in it cannot be seen ({error.what})"
+            return f"namespace {name} stays: what is in it cannot be seen ({error.problem})"
         if blockers:
             listing = ", ".join(blockers[:8]) + (f" and {len(blockers) - 8} more" if len(blockers) > 8 else "")
             return f"namespace {name} stays, for what is in it: {listing}"

@@ -117,10 +117,10 @@ def rest(resting: Rest, engine: Engine, tell: Callable[[str], None], *, formed: 
             _await_pods_gone(resting, directory, deadline, tell, may_go_on)
         except ConvergeFailed as error:
             phase = str(Phase.DEGRADED)
-            failed = replace(status, phase=phase, failure=error.what, failure_of=status.observer)
+            failed = replace(status, phase=phase, failure=error.problem, failure_of=status.observer)
             with suppress(KubeError):  # A failed status write must not hide the original error.
                 write_status(api, place.namespace, place.instance, place.owner, failed)
-            recorder.phase(phase, error.what, bad=True)
+            recorder.phase(phase, error.problem, bad=True)
             raise
         status, condition = resting.part(api, status), paused_condition(())
         status = replace(

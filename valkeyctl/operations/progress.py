@@ -177,10 +177,10 @@ class ProgressReporter:
         still_migrating = phase is Phase.REBALANCING and isinstance(error, DeadlineExceeded)
         final_phase = phase if phase in _UNHEALTHY_PHASES or still_migrating else Phase.FAILED
         pod_problems, suffix = trouble(facts), f". {risk}" if risk else ""
-        message = with_pods(error.what, pod_problems) + suffix
+        message = with_pods(error.problem, pod_problems) + suffix
         failure = f"{message}. {error.remedy}".rstrip()
         details = FailureDetails(
-            pod_problems=tuple(pod_problems), summary=f"{error.what}{suffix}. {error.remedy}".rstrip()
+            pod_problems=tuple(pod_problems), summary=f"{error.problem}{suffix}. {error.remedy}".rstrip()
         )
         self.status = replace(
             self.status,

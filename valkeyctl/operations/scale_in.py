@@ -163,7 +163,7 @@ def refuse_too_few(place: Place, declared: ShardScaleIn, engine: Engine, *, pati
             spec, observe(spec, cluster.directory(), cluster.dialer)
         )
     except Blocked as error:
-        raise Blocked(f"no shard was taken out: {error.what}", where=place.instance, remedy=error.remedy) from error
+        raise Blocked(f"no shard was taken out: {error.problem}", where=place.instance, remedy=error.remedy) from error
 
 
 # ----------------------------------------------------------------------------------------------------------------------

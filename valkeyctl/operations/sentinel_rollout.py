@@ -76,7 +76,7 @@ def _ask(session: Session) -> Names:
     replies = session.ask([observe.quorum_question(name) for name in monitored]) if monitored else []
     return Names(
         {
-            name: DOWN if not is_up else reply.what if isinstance(reply, errors.ErrorReply) else ""
+            name: DOWN if not is_up else reply.problem if isinstance(reply, errors.ErrorReply) else ""
             for (name, (is_up, _)), reply in zip(monitored.items(), replies, strict=True)
         },
         {name: voters for name, (_, voters) in monitored.items()},

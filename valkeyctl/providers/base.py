@@ -119,7 +119,7 @@ class Provider(dynamic.ResourceProvider):
                 urns.declares(type(self).__name__, requested_urn(), olds, news)
                 return dynamic.CheckResult(self.check_it(olds, news), [])
             except ValkeyctlError as error:
-                return dynamic.CheckResult(news, [dynamic.CheckFailure("", str(error))])
+                return dynamic.CheckResult(news, [dynamic.CheckFailure("", error.render())])
 
     def diff(self, _id: str, _olds: Props, _news: Props) -> dynamic.DiffResult:
         """Call `diff_it`."""

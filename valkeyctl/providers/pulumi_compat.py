@@ -70,7 +70,7 @@ class PulumiCompatError(ValkeyctlError, pulumi.RunError):
         self.cause = f"{cause} (installed: {installed})"
 
     def __str__(self) -> str:
-        return f"{self.what}\n  cause: {self.cause}\n  fix:   {self.remedy}"
+        return self.render()
 
 
 def _installed_version(package: str) -> str:
@@ -420,7 +420,7 @@ class _TracebackProxy:
 
     def format_exc(self, limit: int | None = None, chain: bool = True) -> str:  # noqa: FBT001, FBT002 - stdlib signature
         error = sys.exc_info()[1]
-        return str(error) if isinstance(error, ValkeyctlError) else traceback.format_exc(limit, chain)
+        return error.render() if isinstance(error, ValkeyctlError) else traceback.format_exc(limit, chain)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(traceback, name)

@@ -107,7 +107,7 @@ def test_a_step_is_not_repeated_before_it_can_show_its_effect() -> None:
     with pytest.raises(errors.DeadlineExceeded) as raised:
         go(work, deadline_s=0.3)
     assert work.taken == [step]
-    assert "add one" in raised.value.what
+    assert "add one" in raised.value.problem
     assert raised.value.where == "numbers"
     assert raised.value.view == 1
 
@@ -140,7 +140,7 @@ def test_what_a_server_refuses_again_and_again_ends_it_and_the_rest_is_done_befo
     work = Counting(decide, {bad: refused})
     with pytest.raises(errors.Blocked) as raised:
         go(work)
-    assert (raised.value.what, raised.value.where) == (f"add bad failed {TRIES} times: no", "there")
+    assert (raised.value.problem, raised.value.where) == (f"add bad failed {TRIES} times: no", "there")
     assert raised.value.done == ("add good",)
     assert work.taken.count(bad) == TRIES
 
@@ -158,7 +158,7 @@ def test_a_plan_is_blocked_only_when_it_stays_so() -> None:
     work = Counting(lambda number: states[min(work.looks - 1, 2)] if number < 5 else Done())
     with pytest.raises(errors.Blocked) as raised:
         go(work)
-    assert (raised.value.what, raised.value.remedy, raised.value.done) == ("why", "Do it.", ("add one",))
+    assert (raised.value.problem, raised.value.remedy, raised.value.done) == ("why", "Do it.", ("add one",))
 
 
 def test_it_stops_where_it_may_not_go_on() -> None:

@@ -155,8 +155,8 @@ def test_a_pause_that_times_out_does_not_list_terminating_pods_as_problems(
     fake.put(f"{PODS}/sessions-s0-1", crashing)
     directory = Directory(connect(fake.kubeconfig, None), "valkey", "sessions")
     error = paused._not_gone(PLACE, directory, [terminating, crashing])
-    assert "problem of sessions-s0-0" not in error.what
-    assert "problem of sessions-s0-1" in error.what
+    assert "problem of sessions-s0-0" not in error.problem
+    assert "problem of sessions-s0-1" in error.problem
 
 
 def test_a_refused_eviction_returns_the_message_of_the_api_server() -> None:

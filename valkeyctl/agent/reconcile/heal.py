@@ -246,7 +246,7 @@ class _Work:
             return ReconcileResult(End.STOPPED, str(error))
         except ValkeyctlError as error:
             last_view = getattr(error, "view", None)
-            failure = f"{error.what.rstrip('.')}. {error.remedy} {reporter.withheld}".rstrip()
+            failure = f"{error.problem.rstrip('.')}. {error.remedy} {reporter.withheld}".rstrip()
             self._tell(last_view if isinstance(last_view, View) else view, failure)
             return ReconcileResult(End.NOT_HEALED, str(error))
         self._tell(view, "")

@@ -110,7 +110,7 @@ class ReconcileLock(Generic[State]):
                 Held(self._runtime, self._api, lease, self._read_declared, missing_since, self._dialer)
             )
         except Interrupted as error:
-            return ReconcileResult(End.STOPPED, error.what)
+            return ReconcileResult(End.STOPPED, error.problem)
         finally:
             lease.release()
 

@@ -244,7 +244,7 @@ class _Work:
         except ValkeyctlError as error:
             last_view = getattr(error, "view", None)
             view = last_view if isinstance(last_view, ReplicationView) else view
-            failure = f"{error.what.rstrip('.')}. {error.remedy} {reporter.withheld}".rstrip()
+            failure = f"{error.problem.rstrip('.')}. {error.remedy} {reporter.withheld}".rstrip()
             if last_view is view:
                 # One unreachable member must not keep the Sentinels from monitoring the others.
                 with suppress(errors.Blocked, errors.DeadlineExceeded):

@@ -179,11 +179,11 @@ def _involved_members(step: Action) -> tuple[Member, ...]:
 
 
 def _already_applied(step: Action, reply: errors.ValkeyctlError) -> bool:
-    return any(text in reply.what for text in _TOOK_EFFECT.get(type(step), ()))
+    return any(text in reply.problem for text in _TOOK_EFFECT.get(type(step), ()))
 
 
 def _subcommand_unknown(error: errors.ValkeyctlError) -> bool:
-    return isinstance(error, errors.ErrorReply) and "wrong number of arguments" in error.what
+    return isinstance(error, errors.ErrorReply) and "wrong number of arguments" in error.problem
 
 
 def _flush_persisted_keys(session: Session, step: Step) -> Mapping[Step, errors.ValkeyctlError]:

@@ -291,7 +291,7 @@ class _Run:
         step = next(step for step in what.actions if step in self.hopeless)
         error = self.hopeless[step]
         raise errors.Blocked(
-            f"{step.describe()} failed {TRIES} times: {error.what}",
+            f"{step.describe()} failed {TRIES} times: {error.problem}",
             where=error.where,
             remedy=error.remedy,
             view=view,
@@ -309,7 +309,7 @@ class _Run:
         if time.monotonic() < self.limit.at:
             return
         waits = [wait.describe() for wait in what.waits] if isinstance(what, Steps) else []
-        waits += [f"{step.describe()} failed: {error.what}" for step, error in self.hopeless.items()]
+        waits += [f"{step.describe()} failed: {error.problem}" for step, error in self.hopeless.items()]
         blocked = what.blocked if isinstance(what, Steps) else what
         missing = "; ".join(waits[:10]) or "; ".join(what.describe()[:10] if isinstance(what, Steps) else ())
         parts = [missing, blocked.reason if isinstance(blocked, Blocked) else ""]

@@ -107,7 +107,7 @@ def _commands(step: Action, at: Endpoint) -> list[Command]:
 
 
 def _took_effect(step: Action, reply: errors.ValkeyctlError) -> bool:
-    return any(text in reply.what for text in _TOOK_EFFECT.get(type(step), ()))
+    return any(text in reply.problem for text in _TOOK_EFFECT.get(type(step), ()))
 
 
 def _request_acks(session: Session) -> None:

@@ -79,7 +79,7 @@ class SwitchoverRunner:
         self, leader: Member, sentinels: Mapping[Member, Endpoint], command: Command
     ) -> errors.ValkeyctlError | None:
         reply = self._sentinels.each({leader: sentinels[leader]}, lambda session: session.ask([command])[0])[leader]
-        refused = isinstance(reply, errors.ValkeyctlError) and "INPROG" not in reply.what
+        refused = isinstance(reply, errors.ValkeyctlError) and "INPROG" not in reply.problem
         return reply if refused and isinstance(reply, errors.ValkeyctlError) else None
 
     def _await_switchover(
@@ -114,7 +114,7 @@ def move(session: Session, within_s: float, ask: Command | None) -> None:
         result = session.ask([ask])[0]
         # An interrupted run may already have started or completed this switchover.
         if isinstance(result, errors.ValkeyctlError) and not any(
-            text in result.what for text in ("already in progress", "not valid when server is a replica")
+            text in result.problem for text in ("already in progress", "not valid when server is a replica")
         ):
             raise result
     deadline = time.monotonic() + within_s
@@ -292,7 +292,7 @@ def _flat(options: Mapping[str, int]) -> Command:
 
 def _translate_error(reply: errors.ValkeyctlError) -> errors.ValkeyctlError:
     """Convert a hostname error to ConnectFailed: DNS can lag, so this must not count as a rejected step."""
-    if "Invalid IP address or hostname" not in reply.what:
+    if "Invalid IP address or hostname" not in reply.problem:
         return reply
     return errors.ConnectFailed(
         "it doesn't find the primary's name",
@@ -303,8 +303,8 @@ def _translate_error(reply: errors.ValkeyctlError) -> errors.ValkeyctlError:
 
 def _took_effect(step: Action, command: Command, reply: errors.ValkeyctlError) -> bool:
     if isinstance(step, steps.Remonitor):
-        return command[1] == "REMOVE" and "No such master" in reply.what
-    return any(text in reply.what for text in _TOOK_EFFECT.get(type(step), ()))
+        return command[1] == "REMOVE" and "No such master" in reply.problem
+    return any(text in reply.problem for text in _TOOK_EFFECT.get(type(step), ()))
 
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -280,9 +280,9 @@ def sentinels_over(
         replies = session.ask(questions(spec.name))
         for index, reply in enumerate(replies):
             if isinstance(reply, errors.ValkeyctlError):
-                if not (isinstance(reply, errors.ErrorReply) and may_be_refused(index, reply.what)):
+                if not (isinstance(reply, errors.ErrorReply) and may_be_refused(index, reply.problem)):
                     raise reply
-                refusals[index] = reply.what
+                refusals[index] = reply.problem
         return _parse_or_raise(session, lambda: sentinel_view(session.endpoint, replies, refusals))
 
     results = links.each(targets, talk)

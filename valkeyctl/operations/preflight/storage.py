@@ -162,7 +162,7 @@ def _dry_run_patch(api: Api, path: str, spec: Object, *, untold: str = "") -> st
     try:
         api.merge(f"{path}?dryRun=All", {"spec": spec})
     except (ApiForbidden, ApiInvalid) as error:
-        return untold if _DRY_RUN_UNAVAILABLE.search(error.server_message) else error.what
+        return untold if _DRY_RUN_UNAVAILABLE.search(error.server_message) else error.problem
     return ""
 
 

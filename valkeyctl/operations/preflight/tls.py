@@ -44,7 +44,7 @@ def look_at_certificates(place: Place, told: Props, engine: Engine, *, planning:
     except SecretMissing as error:
         if not planning:
             raise
-        engine.warn(f"{error.where}: {error.what}. `pulumi up` needs it before the first Pod.")
+        engine.warn(f"{error.where}: {error.problem}. `pulumi up` needs it before the first Pod.")
         return
     missing_members = [name for name in members if name in result.lacking]
     if result.problem or missing_members:

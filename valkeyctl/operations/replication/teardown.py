@@ -43,7 +43,7 @@ def forget(
 
     def tell(session: Session) -> bool:
         reply = session.ask([("SENTINEL", "REMOVE", watch.name)])[0]
-        if isinstance(reply, ErrorReply) and _UNKNOWN_NAME_ERROR in reply.what:
+        if isinstance(reply, ErrorReply) and _UNKNOWN_NAME_ERROR in reply.problem:
             return False
         if isinstance(reply, ValkeyctlError):
             raise reply
@@ -51,7 +51,7 @@ def forget(
 
     with ConnectionPool(side.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
         outcomes = pool.each(side.directory(), tell)
-    failed = {member: outcome.what for member, outcome in outcomes.items() if isinstance(outcome, ValkeyctlError)}
+    failed = {member: outcome.problem for member, outcome in outcomes.items() if isinstance(outcome, ValkeyctlError)}
     if by_all:
         failed |= {member: "it doesn't run" for member in side.spec.declared if member not in outcomes}
     if failed and (by_all or not watch.own):

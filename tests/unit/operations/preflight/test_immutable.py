@@ -189,7 +189,7 @@ def test_what_takes_running_servers_is_refused_beside_a_pause(
             made(paused=before), made(paused=after, **more), standing(paused=before, architecture=architecture)
         )
     assert raised.value.where == where
-    assert f"{told} {when}" in raised.value.what
+    assert f"{told} {when}" in raised.value.problem
     assert way in raised.value.remedy
 
 
