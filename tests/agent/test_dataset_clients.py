@@ -10,7 +10,7 @@ from tests.agent.dataset_sentinels import watched
 from tests.agent.pods import NAMESPACE
 from tests.dataplane.servers import PORT
 from tests.timeouts import TIMEOUT_S
-from valkeyctl.agent.replication.routing import CHECK_S
+from valkeyctl.agent.reconcile.routing import CHECK_S
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.endpointslices import members_in, slice_path
 from valkeyctl.kube.labels import primary_service_name

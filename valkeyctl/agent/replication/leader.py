@@ -12,8 +12,8 @@ from valkeyctl.agent.reconcile.health import HealthResult
 from valkeyctl.agent.reconcile.leader import Leader
 from valkeyctl.agent.reconcile.lock import Duty, Held, ReconcileLock
 from valkeyctl.agent.reconcile.outcome import ReconcileResult
+from valkeyctl.agent.reconcile.routing import Clients
 from valkeyctl.agent.replication.member_status import DatasetState, of_dataset
-from valkeyctl.agent.replication.routing import Clients
 from valkeyctl.agent.runtime import Runtime
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.view import Role

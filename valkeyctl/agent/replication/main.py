@@ -33,8 +33,8 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.labels import FAILOVER, REPLICA
 
 if TYPE_CHECKING:
+    from valkeyctl.agent.reconcile.routing import Clients
     from valkeyctl.agent.replication.heal import Watchers
-    from valkeyctl.agent.replication.routing import Clients
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The wiring of Lease failover.

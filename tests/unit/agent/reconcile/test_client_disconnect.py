@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from valkeyctl.agent.client import Command, Reply
 from valkeyctl.agent.env import Log
-from valkeyctl.agent.replication.routing import DISCONNECT_RETRY_S, ClientDisconnector, clients_in
+from valkeyctl.agent.reconcile.routing import DISCONNECT_RETRY_S, ClientDisconnector, clients_in
 
 POD = "10.0.0.1"
 CLIENTS = (

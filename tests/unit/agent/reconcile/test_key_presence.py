@@ -10,8 +10,8 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.monitor import Phase
+from valkeyctl.agent.reconcile.routing import KEYS_REPORT_RETRY_S, KeyPresenceReporter
 from valkeyctl.agent.replication.member_status import DatasetState
-from valkeyctl.agent.replication.routing import KEYS_REPORT_RETRY_S, KeyPresenceReporter
 from valkeyctl.kube.client import connect
 
 STATUS = "/api/v1/namespaces/valkey/configmaps/sessions-status"

@@ -11,7 +11,7 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.env import Log
-from valkeyctl.agent.replication.routing import CALM_S, LABEL_CHECK_S, RoleLabels
+from valkeyctl.agent.reconcile.routing import CALM_S, LABEL_CHECK_S, RoleLabels
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.client import connect

@@ -20,10 +20,10 @@ from valkeyctl.agent.failover.base import FailoverMode, ManualMode
 from valkeyctl.agent.failover.sentinel import Parts, SentinelMode
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum, SentinelReply
 from valkeyctl.agent.monitor import Phase
+from valkeyctl.agent.reconcile.routing import CHECK_S, SILENT_S, Clients
 from valkeyctl.agent.replication.desired_state import DesiredStateCache
 from valkeyctl.agent.replication.leader import make_clients
 from valkeyctl.agent.replication.member_status import DatasetState, ReplicationMemberStatus
-from valkeyctl.agent.replication.routing import CHECK_S, SILENT_S, Clients
 from valkeyctl.dataplane.model import Address, Endpoint, Member, pod_name
 from valkeyctl.kube.client import Api, connect
 from valkeyctl.kube.endpointslices import ensure_endpoints, members_in, slice_path, wanted, write_endpoints
