@@ -26,10 +26,10 @@ from valkeyctl.kube.primary_lease import (
     read_primacy,
 )
 from valkeyctl.kube.status import read_status
+from valkeyctl.operations import switchover
 from valkeyctl.operations.progress import ConvergeFailed
-from valkeyctl.operations.replication import switchover
 from valkeyctl.operations.replication.props import declaration_of
-from valkeyctl.operations.replication.switchover import free_former_lease
+from valkeyctl.operations.switchover import free_former_lease
 
 LEASE = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions-primary"
 

@@ -37,7 +37,7 @@ from valkeyctl.kube.workloads import evict
 from valkeyctl.operations import paused, update
 from valkeyctl.operations.progress import ProgressReporter
 from valkeyctl.operations.props import Place
-from valkeyctl.operations.replication.switchover import LeaseMode, SentinelMode
+from valkeyctl.operations.switchover import LeaseMode, SentinelMode
 
 TEXT = "any text"
 FIRST, SECOND = Member(0, 0), Member(0, 1)

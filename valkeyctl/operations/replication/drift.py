@@ -37,9 +37,9 @@ from valkeyctl.operations.props import Place
 from valkeyctl.operations.replication.props import DatasetDeclaration, outputs_of
 from valkeyctl.operations.replication.rollout import forecast, heir_of
 from valkeyctl.operations.replication.session import DatasetSession, for_agents, open_session
-from valkeyctl.operations.replication.switchover import FailoverMode, authority_of
 from valkeyctl.operations.rollout_plan import states
 from valkeyctl.operations.session import api_of
+from valkeyctl.operations.switchover import FailoverMode, authority_of
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Observation for `diff` and `read`. An unreachable replication group is a result, not an exception.

@@ -15,7 +15,6 @@ from valkeyctl.dataplane.replication.election import ReplicationState, decide_pr
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.plan import Action, plan
 from valkeyctl.dataplane.steps import Wait
-from valkeyctl.operations.replication.switchover import FailoverMode, SwitchoverContext
 from valkeyctl.operations.rollout import ASKED_EVERY_S, MAY_GO, PodReplacer
 from valkeyctl.operations.rollout_plan import (
     Await,
@@ -28,6 +27,7 @@ from valkeyctl.operations.rollout_plan import (
     idle_ones,
     states,
 )
+from valkeyctl.operations.switchover import FailoverMode, SwitchoverContext
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The rollout planner for a replication group.

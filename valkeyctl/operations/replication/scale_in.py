@@ -44,7 +44,9 @@ from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import Place
 from valkeyctl.operations.replication.drift import LiveGroup, standing
 from valkeyctl.operations.replication.rollout import heir_of, serving_primary
-from valkeyctl.operations.replication.switchover import (
+from valkeyctl.operations.scale_in import WITHIN_S, ReplicaScaleIn
+from valkeyctl.operations.session import api_of, hold_for_up
+from valkeyctl.operations.switchover import (
     Decide,
     FailoverMode,
     SentinelMode,
@@ -53,8 +55,6 @@ from valkeyctl.operations.replication.switchover import (
     authority_of,
     informed_of,
 )
-from valkeyctl.operations.scale_in import WITHIN_S, ReplicaScaleIn
-from valkeyctl.operations.session import api_of, hold_for_up
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Pure planners for the conditions that must hold before members are removed or stopped.

@@ -37,7 +37,11 @@ from valkeyctl.operations.progress import Engine, ProgressReporter
 from valkeyctl.operations.replication.props import DatasetDeclaration, SwitchoverSpec, outputs_of
 from valkeyctl.operations.replication.rollout import Rollout, at_risk, heir_of, serving_primary
 from valkeyctl.operations.replication.session import DatasetSession, declared, for_agents, open_session
-from valkeyctl.operations.replication.switchover import (
+from valkeyctl.operations.replication.teardown import dismiss_former
+from valkeyctl.operations.rollout import PodReplacer, RolloutContext
+from valkeyctl.operations.rollout_plan import states
+from valkeyctl.operations.session import api_of, hold_for_up
+from valkeyctl.operations.switchover import (
     HANDOVER_S,
     Decide,
     FailoverMode,
@@ -49,10 +53,6 @@ from valkeyctl.operations.replication.switchover import (
     free_lease,
     informed_of,
 )
-from valkeyctl.operations.replication.teardown import dismiss_former
-from valkeyctl.operations.rollout import PodReplacer, RolloutContext
-from valkeyctl.operations.rollout_plan import states
-from valkeyctl.operations.session import api_of, hold_for_up
 
 PATIENCE_S = 15.0
 """Seconds for which requests are retried when the API server stops responding during an update."""

@@ -18,7 +18,7 @@ from valkeyctl.dataplane.plan import Round
 from valkeyctl.dataplane.replication.plan import Demote, plan
 from valkeyctl.dataplane.sentinel.model import SentinelOutcome, SentinelsView
 from valkeyctl.dataplane.sentinel.state import word_of
-from valkeyctl.operations.replication.switchover import SentinelMode, informed_of
+from valkeyctl.operations.switchover import SentinelMode, informed_of
 
 BEFORE = watched().view()
 
