@@ -25,8 +25,8 @@ from components.args.defaults import (
     placed,
     with_defaults,
 )
-from components.args.references import referred, sentinel_problems, watched_by
-from components.args.rules import secret_problem
+from components.args.instance import secret_problem
+from components.args.replication import referred, sentinel_problems, watched_by
 from components.args.validation import Model, Problem, fail, in_order, refuse, render_path, tell, unknown_key
 from components.args.validation import Path as KeyPath
 from components.names import collisions, instance_name_problem, namespace_problem

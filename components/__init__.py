@@ -10,19 +10,8 @@ docs/reference/stack-config.md for all fields.
 
 from valkeyctl.providers import Connection, Namespace
 
-from .args.instance import (
-    Agent,
-    AgentResources,
-    Amounts,
-    Auth,
-    ClusterArgs,
-    Migration,
-    Persistence,
-    Resources,
-    Rollout,
-    SecretKey,
-    Takeover,
-)
+from .args.cluster import ClusterArgs, Migration, Rollout, Takeover
+from .args.instance import Agent, AgentResources, Amounts, Auth, Persistence, Resources, SecretKey
 from .args.replication import AutomaticFailover, FailoverArgs, Handover, ReplicaArgs
 from .args.scheduling import Toleration
 from .args.sentinel import Sentinel, SentinelArgs, SentinelReference, SentinelResources

@@ -16,8 +16,8 @@ from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.providers import AgentCode, Password, Preflight, PrimaryAssignment, SlotAssignment
 from valkeyctl.providers.agent_bundle import agent_bundle
 
-from .args import rules
-from .args.instance import ClusterArgs, SecretKey
+from .args.cluster import ClusterArgs
+from .args.instance import SecretKey, secret_problem, unbounded
 from .args.replication import FailoverArgs, ReplicaArgs
 from .args.scheduling import of_a_trial
 from .config.render import config_data, keeps_data, settings_input, start_hash, start_script
@@ -89,10 +89,10 @@ class ValkeyInstance(pulumi.ComponentResource):
         """Register the component. Raises pulumi.RunError if `name` or the name of the password Secret is invalid."""
         if problem := instance_name_problem(name):
             raise pulumi.RunError(f"{name!r} can't name a Valkey instance: {problem}")
-        for violation in rules.secret_problem(name, args):
+        for violation in secret_problem(name, args):
             raise pulumi.RunError(f"instance {name}: {violation.reason}")
         super().__init__(component_type(architecture), name, {}, opts)
-        if warning := rules.unbounded(name, args):
+        if warning := unbounded(name, args):
             pulumi.log.warn(warning, self)
         self._instance = name
         self._settings = args

@@ -12,7 +12,7 @@ from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.kube.labels import CLUSTER
 from valkeyctl.providers import Preflight, ShardGuard, SlotAssignment
 
-from .args.instance import ClusterArgs
+from .args.cluster import ClusterArgs
 from .base import ValkeyInstance
 from .config.render import keeps_data, node_timeout_ms, settings_input
 from .config.versions import version_label

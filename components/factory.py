@@ -6,9 +6,8 @@ from collections.abc import Callable, Mapping
 
 from pulumi import ResourceOptions
 
-from .args.instance import ClusterArgs
-from .args.references import watched_by
-from .args.replication import FailoverArgs, ReplicaArgs
+from .args.cluster import ClusterArgs
+from .args.replication import FailoverArgs, ReplicaArgs, watched_by
 from .cluster import ValkeyCluster
 from .replication import ValkeyDataset, ValkeyFailover, ValkeyReplica
 

@@ -11,8 +11,8 @@ from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA
 
 from ..config.validate import owned_reason
 from ..config.versions import SETTINGS
-from . import rules
-from .instance import NOT_YET, ClusterArgs, ClusterSettings
+from .cluster import ClusterArgs, ClusterSettings
+from .instance import NOT_YET
 from .replication import FailoverArgs, FailoverSettings, ReplicaArgs, ReplicaSettings
 from .sentinel import OF_THEIR_PODS
 from .validation import Model, Path, Problem, fail, gathered, nearest, refuse, unknown_key
@@ -242,9 +242,34 @@ def _masked_problems(error: ValidationError, known: Mapping[str, Any], architect
         return [
             Problem(item["loc"], item["input"], item["msg"])
             for item in found
-            if item["type"] == "rule" and rules.holds_without(item["loc"], invalid_keys)
+            if item["type"] == "rule" and _is_independent_of(item["loc"], invalid_keys)
         ]
     return []
+
+
+#: Key or `config` setting at which a rule reports a problem → the other keys that the rule reads.
+_RULE_INPUTS: Mapping[str, Collection[str]] = {
+    "config": ("version", "image"),
+    "appendonly": ("persistence",),
+    "save": ("persistence",),
+    "min-replicas-to-write": ("replicas",),
+    "maxmemory": ("resources", "persistence"),
+    "migration": ("version", "image"),
+    "handover": ("primary", "replicas"),
+    "minReplicasToWrite": ("replicas",),
+    "paused": ("persistence",),
+    "primaries": ("shards", "replicas"),
+    "primary": ("replicas",),
+    "shards": ("allowFewShards",),
+    "slots": ("shards",),
+    "version": ("image",),
+}
+
+
+def _is_independent_of(path: Path, unknown: Collection[str]) -> bool:
+    """Return whether a problem at `path` is independent of the values of the keys in `unknown`."""
+    parts = path[:2] if path[:1] == ("config",) else path[:1]
+    return not any(other in unknown for part in parts for other in _RULE_INPUTS.get(str(part), ()))
 
 
 #: The type of one entry of `valkey:instances`.

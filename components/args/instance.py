@@ -1,27 +1,42 @@
-"""Spec keys that all topologies share, and those of a cluster."""
+"""Spec keys that all topologies share, and their validation."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, Self
 
 import pulumi
-from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, PlainValidator, model_validator
+from pydantic import AfterValidator, Field, PlainValidator, model_validator
 
-from valkeyctl.dataplane.errors import InvalidSlots
-from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS
-from valkeyctl.dataplane.model import Migration as MoveDefaults
-from valkeyctl.dataplane.slots import SlotSet
 from valkeyctl.providers import Connection
 
-from ..config.validate import LEAST_AGENT_LIMIT, LEAST_LIMIT, ConfigValue, plain
-from ..config.versions import DEFAULT_LINE, image_of, image_problem, reference_problem, version_problem
+from ..config import validate
+from ..config.validate import LEAST_AGENT_LIMIT, LEAST_LIMIT, SHARE_IN_MEMORY, SHARE_PERSISTENT, ConfigValue, plain
+from ..config.versions import (
+    DEFAULT_LINE,
+    image_of,
+    image_problem,
+    reference_problem,
+    settings_of,
+    version_of,
+    version_problem,
+)
 from ..manifests.tls import Tls
-from ..names import namespace_problem
-from . import rules
+from ..names import Names, SentinelNames, namespace_problem
 from .scheduling import Placement
-from .validation import LEAST_BYTES, MAX_MEMORY, Model, ObjectName, Problem, fail, quantity, refuse, size_bytes
+from .validation import (
+    LEAST_BYTES,
+    MAX_MEMORY,
+    Model,
+    ObjectName,
+    Problem,
+    fail,
+    memory_bytes,
+    quantity,
+    refuse,
+    size_bytes,
+)
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Unsupported features.
@@ -41,9 +56,7 @@ NOT_YET: Mapping[str, str] = {
 # Field validators and models.
 #
 # The same frozen models serve the stack config (camelCase keys) and programs (`ClusterArgs(shards=3)`). They reject
-# unknown keys, wrong types and out-of-range values. Checks that involve several keys are in `rules`.
-
-_MIGRATION_DEFAULTS = MoveDefaults()
+# unknown keys, wrong types and out-of-range values.
 
 #: A stock Python image; the agent bundle contains all dependencies. The tag omits the patch version to receive fixes.
 AGENT_IMAGE = "python:3.13-slim"
@@ -124,55 +137,11 @@ def between(lowest: int, highest: int, reason: str) -> AfterValidator:
     return AfterValidator(check)
 
 
-def _slots(value: object) -> dict[int, str]:
-    if not isinstance(value, Mapping):
-        fail('must be a mapping from shard to slots, like {"0": "0-5460", "1": "5461-10922", "2": "10923-16383"}')
-    slots: dict[int, str] = {}
-    problems: list[Problem] = []
-    for key, ranges in value.items():
-        text = str(ranges) if isinstance(ranges, int) and not isinstance(ranges, bool) else ranges
-        if not re.fullmatch(r"0|[1-9]\d{0,2}", str(key)):
-            problems.append(Problem((str(key),), ranges, "a shard is named by its number, counted from 0"))
-        elif not isinstance(text, str):
-            problems.append(Problem((str(key),), ranges, 'must be text with slots, like "0-5460,7000"'))
-        else:
-            slots[int(key)] = text
-            try:
-                SlotSet.parse(text)
-            except InvalidSlots as error:
-                reason = ". ".join(part for part in (error.problem, error.remedy) if part)
-                problems.append(Problem((str(key),), ranges, reason))
-    refuse(problems)
-    return slots
-
-
-def _primaries(value: object) -> dict[int, int]:
-    if not isinstance(value, Mapping):
-        fail('must be a mapping from shard to the ordinal of its primary, like {"0": 1}')
-    ordinals: dict[int, int] = {}
-    problems: list[Problem] = []
-    for key, ordinal in value.items():
-        if not re.fullmatch(r"0|[1-9]\d{0,2}", str(key)):
-            problems.append(Problem((str(key),), ordinal, "a shard is named by its number, counted from 0"))
-        elif not isinstance(ordinal, int) or isinstance(ordinal, bool) or ordinal < 0:
-            problems.append(Problem((str(key),), ordinal, "a member is named by its ordinal, counted from 0"))
-        else:
-            ordinals[int(key)] = ordinal
-    refuse(problems)
-    return ordinals
-
-
 def _any_text(value: object) -> str:
     text = str(value) if isinstance(value, int) and not isinstance(value, bool) else value
     if not isinstance(text, str) or not text.strip() or len(text) > 253:
         fail("must be a text of at most 253 characters, like a date or a ticket")
     return text
-
-
-def _takeover(value: object) -> object:
-    if value == "never":
-        return None
-    return fail("must be never, or {afterSeconds: N}") if not isinstance(value, Mapping | BaseModel | None) else value
 
 
 def _config(value: object) -> dict[str, str]:
@@ -212,8 +181,19 @@ class Resources(Model):
 
     @model_validator(mode="after")
     def _consistent(self) -> Self:
-        refuse(rules.resources_problems(self))
+        refuse(_resources_problems(self))
         return self
+
+
+def _resources_problems(resources: Resources) -> Iterator[Problem]:
+    """Yield a problem for each request above its limit, and for a memory limit below the container's minimum."""
+    for name in ("cpu", "memory"):
+        request, limit = getattr(resources.requests, name), getattr(resources.limits, name)
+        if request and limit and quantity(request) > quantity(limit):
+            yield Problem(("requests", name), request, f"more than the limit, {limit}")
+    limit = resources.limits.memory
+    if limit and size_bytes(limit) < size_bytes(resources.least_memory):
+        yield Problem(("limits", "memory"), limit, f"{resources.runs} needs at least {resources.least_memory}")
 
 
 class AgentResources(Resources):
@@ -277,44 +257,6 @@ class Auth(Model):
         default=None,
         description="Existing Secret that contains the password. If omitted, a password is generated and stored in "
         "the Secret `<instance>-auth`.",
-    )
-
-
-class Takeover(Model):
-    """Policy for a forced failover: promoting the best replicas of a cluster when no election is possible."""
-
-    after_s: Annotated[int, between(10, 86400, "must be 10 to 86400 seconds")] = Field(
-        description="Seconds for which the missing members must be unreachable before a takeover, 10 to 86400. "
-        "Members that came back empty count as permanently lost and cause no delay.",
-    )
-
-
-class Rollout(Model):
-    """Settings for the rolling update of a cluster's Pods."""
-
-    max_parallel_shards: Annotated[int, between(1, MAX_SHARDS, f"must be 1 to {MAX_SHARDS}")] = Field(
-        default=1,
-        description="Number of shards to update at a time. Within a shard, Pods are replaced one by one: first the "
-        "replicas, each in sync before the next, and then the primary after a switchover.",
-    )
-
-
-class Migration(Model):
-    """Settings for the slot migration that follows a change of `shards` or `slots`."""
-
-    max_parallel: Annotated[int, between(1, MAX_SHARDS, f"must be 1 to {MAX_SHARDS}")] = Field(
-        default=_MIGRATION_DEFAULTS.max_parallel,
-        description="Maximum number of source shards that migrate slots at a time.",
-    )
-    method: Literal["auto", "atomic", "keys"] = Field(
-        default=_MIGRATION_DEFAULTS.method,
-        description="`atomic` uses atomic slot migration and requires Valkey 9.0. `keys` migrates keys in batches "
-        "while clients follow `ASK` redirections. `auto` selects `atomic` if the servers support it.",
-    )
-    pipeline: Annotated[int, between(1, 10000, "must be 1 to 10000")] = Field(
-        default=_MIGRATION_DEFAULTS.pipeline,
-        description="Maximum number of keys per batch with the `keys` method, 1 to 10000. Batches of large keys are "
-        "smaller.",
     )
 
 
@@ -383,66 +325,6 @@ class InstanceSettings(Placement):
         return self.image or image_of(self.version or DEFAULT_LINE)
 
 
-class ClusterSettings(InstanceSettings):
-    """Spec of a Valkey cluster, without the namespace and connection."""
-
-    cluster_mode: ClassVar[bool] = True
-
-    shards: Annotated[int, between(1, MAX_SHARDS, f"a cluster has 3 to {MAX_SHARDS} shards")] = Field(
-        default=3, description=f"Number of shards, 3 to {MAX_SHARDS}. A failover requires a majority of the primaries."
-    )
-    allow_few_shards: bool = Field(
-        default=False, description="Allows 1 or 2 shards, for development. Such a cluster cannot elect a new primary."
-    )
-    replicas: Annotated[int, between(0, MAX_REPLICAS, f"a shard has 0 to {MAX_REPLICAS} replicas")] = Field(
-        default=1, description=f"Number of replicas per primary, 0 to {MAX_REPLICAS}."
-    )
-    slots: Annotated[Mapping[int, str], PlainValidator(_slots)] | None = Field(
-        default=None,
-        description='Explicit map from shard to slots, such as `{"0": 0-5460, "1": 5461-10922, "2": 10923-16383}`. '
-        "Every slot from 0 to 16383 must appear once. If omitted, slots are balanced evenly with the fewest moves.",
-    )
-    migration: Migration = Field(
-        default=Migration(), description="Settings for the slot migration that follows a change of `shards` or `slots`."
-    )
-    rollout: Rollout = Field(default=Rollout(), description="Settings for rolling updates.")
-    primaries: Annotated[Mapping[int, int], PlainValidator(_primaries)] = Field(
-        default={},
-        description='Map from shard to the ordinal of its primary, such as `{"0": 1}` for the Pod `<instance>-s0-1`. '
-        "`pulumi up` switches over to that member after it is in sync. A failover can move the role between runs.",
-    )
-    prefer_ordinal_zero: bool = Field(
-        default=False,
-        description="Makes `pulumi up` switch over to ordinal 0 in every shard that `primaries` does not list, for "
-        "example after an incident. With `spreadPrimaries`, it only breaks ties.",
-    )
-    spread_primaries: bool = Field(
-        default=False,
-        description="Spreads primaries across zones and then across nodes, so that one failure affects as few "
-        "primaries as possible. Every `pulumi up` ends with the fewest switchovers that restore the spread. Entries "
-        "in `primaries` take precedence.",
-    )
-    takeover: Annotated[Takeover | None, BeforeValidator(_takeover)] = Field(
-        default=None,
-        description="Policy for a shard that cannot elect a new primary, because most primaries are lost or because "
-        "its replicas were disconnected for too long or have restarted. If omitted or `never`, recovery is manual. "
-        "With `{afterSeconds: N}`, the best replicas take over without an election after N seconds. Writes that only "
-        "the missing members had are lost, as are writes that they accept if they are only partitioned.",
-    )
-
-    @model_validator(mode="after")
-    def _consistent(self) -> Self:
-        refuse(rules.problems(self))
-        return self
-
-    @property
-    def primary_ordinals(self) -> dict[int, int]:
-        """Map from shard to the ordinal that must be its primary, from `primaries` and `prefer_ordinal_zero`."""
-        everywhere = self.prefer_ordinal_zero and not self.spread_primaries
-        preferred = dict.fromkeys(range(self.shards), 0) if everywhere else {}
-        return dict(sorted({**preferred, **self.primaries}.items()))
-
-
 if TYPE_CHECKING:
     Text = pulumi.Input[str]
     Way = Connection
@@ -475,5 +357,92 @@ class Placed(Model):
     )
 
 
-class ClusterArgs(ClusterSettings, Placed):
-    """Arguments of `ValkeyCluster`: the spec of a cluster, its namespace and the connection."""
+# ----------------------------------------------------------------------------------------------------------------------
+# Rules that involve several keys.
+
+#: Allowed range of `cluster-node-timeout`. Below it, busy nodes are marked as failed. Above it, a failure goes
+#: undetected for minutes.
+NODE_TIMEOUT_MS = (1000, 120_000)
+
+
+def common_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
+    """Yield the cross-key problems that apply to every topology. `replicas` is the number per primary."""
+    if args.image is not None and args.version is not None:
+        yield Problem(("version",), args.version, "image says which version is run; remove one of the two")
+    if args.paused and args.persistence is None:
+        reason = "its data is in the memory of its Pods and would go with them; only an instance with persistence rests"
+        yield Problem(("paused",), args.paused, f"{reason}. Remove paused, or make a new instance with persistence")
+    yield from _config_problems(args, replicas)
+
+
+def unbounded(instance: str, args: InstanceSettings) -> str:
+    """Return a warning if the servers have neither a memory limit nor `maxmemory`, and otherwise "".
+
+    An explicit `maxmemory: 0` suppresses the warning.
+    """
+    if args.resources.limits.memory or "maxmemory" in args.config:
+        return ""
+    return (
+        f"instance {instance}: its servers have neither a memory limit nor maxmemory, and take memory until their node "
+        "has none left. Write resources.limits.memory, from which maxmemory follows, or config.maxmemory"
+    )
+
+
+def secret_problem(instance: str, args: InstanceSettings) -> Iterator[Problem]:
+    """Yield a problem if the user's Secret has the name of a generated one, because it would be deleted with that."""
+    own = args.auth.password_secret
+    generated = (Names(instance).secret, *(() if args.cluster_mode else (SentinelNames(instance).everything,)))
+    if own is not None and own.name in generated:
+        reason = f"{own.name} is the name of the Secret that would be generated; call yours otherwise"
+        yield Problem(("auth", "passwordSecret", "name"), own.name, reason)
+
+
+def _config_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
+    version = version_of(args.server_image)
+    server = f"Valkey {version[0]}.{version[1]}" if version else "Valkey"
+    config = {name: str(value) for name, value in args.config.items()}
+    invalid: set[str | int] = set()
+    known = settings_of(args.server_image)
+    for problem in validate.check(config, known, server, cluster=args.cluster_mode):
+        invalid |= set(problem.path)
+        yield Problem(("config", *problem.path), problem.value, problem.reason)
+    for name, reason in _config_rules(args, replicas, {k: v for k, v in config.items() if k not in invalid}):
+        yield Problem(("config", name), config[name], reason)
+
+
+def _config_rules(args: InstanceSettings, replicas: int, config: dict[str, str]) -> Iterator[tuple[str, str]]:
+    if args.tls is None:
+        needs_tls = "does nothing without tls, which stands beside config"
+        yield from ((name, needs_tls) for name in config if name.startswith("tls-"))
+    if args.persistence is None:
+        if config.get("appendonly", "no").lower() == "yes":
+            yield "appendonly", "there is no volume to keep the file on; declare persistence"
+        if config.get("save", ""):
+            yield "save", "there is no volume to keep snapshots on; declare persistence"
+    if int(config.get("min-replicas-to-write", 0)) > replicas:
+        yield "min-replicas-to-write", too_few_to_write(replicas)
+    if "cluster-node-timeout" in config:
+        lowest, highest = NODE_TIMEOUT_MS
+        if not lowest <= int(config["cluster-node-timeout"]) <= highest:
+            yield "cluster-node-timeout", f"must be {lowest} to {highest} milliseconds"
+    if "maxmemory" in config:
+        reason = _maxmemory_problem(args, memory_bytes(config["maxmemory"]))
+        if reason:
+            yield "maxmemory", reason
+
+
+def too_few_to_write(replicas: int) -> str:
+    """Return the error message for a `min-replicas-to-write` that exceeds the number of replicas."""
+    copies = "1 replica" if replicas == 1 else f"{replicas} replicas"
+    return f"no write would ever be accepted: each primary has {copies}"
+
+
+def _maxmemory_problem(args: InstanceSettings, value: int) -> str:
+    if 0 < value < LEAST_BYTES:
+        return f"{value} bytes; did you mean {value}mb?"
+    limit = args.resources.limits.memory
+    if limit is None or 0 < value < size_bytes(limit):
+        return ""
+    share = SHARE_IN_MEMORY if args.persistence is None else SHARE_PERSISTENT
+    what = "must be below the memory limit" if value else "0 means no bound, which ends in an out-of-memory kill"
+    return f"{what}; the limit is {limit}, and without a word maxmemory is {share} % of it"

@@ -41,7 +41,7 @@ def problems(args: Sentinel) -> Iterator[Problem]:
             if name in args.model_fields_set and getattr(args, name) is not None:
                 reason = f"belongs to the set's own Pods, which {args.reference.name} declares; write it there"
                 yield Problem((yaml_key(name),), getattr(args, name), reason)
-    # The size of a referenced set may be filled in later; see `references.referred`.
+    # The size of a referenced set may be filled in later; see `replication.referred`.
     if args.reference is None or "replicas" in args.reference.model_fields_set:
         yield from quorum_problems(args)
 

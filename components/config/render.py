@@ -10,7 +10,7 @@ from pathlib import Path
 from valkeyctl.agent.config.files import BASE, DEFAULTS, LIVE, MEMORY, NEWER
 from valkeyctl.dataplane.info import BUFFERS, directive
 
-from ..args.instance import ClusterSettings
+from ..args.cluster import ClusterSettings
 from ..args.replication import ReplicaSettings, ReplicationSettings
 from ..args.validation import memory_bytes, size_bytes
 from ..manifests import tls

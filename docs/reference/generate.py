@@ -19,27 +19,24 @@ from typing import Any
 PAGE = Path(__file__).parent / "stack-config.md"
 sys.path.insert(0, str(Path(__file__).parents[2]))
 
+from components.args.rules import NODE_TIMEOUT_MS as NODE_TIMEOUT_RANGE  # noqa: E402
 from pydantic import BaseModel  # noqa: E402
 from pydantic.fields import FieldInfo  # noqa: E402
 from pydantic_core import PydanticUndefined  # noqa: E402
 
+from components.args.cluster import ClusterArgs, Migration, Rollout, Takeover  # noqa: E402
 from components.args.defaults import INSTANCES  # noqa: E402
 from components.args.instance import (  # noqa: E402
     Agent,
     Amounts,
     Auth,
-    ClusterArgs,
     InstanceSettings,
-    Migration,
     Persistence,
     Placed,
     Resources,
-    Rollout,
     SecretKey,
-    Takeover,
 )
 from components.args.replication import AutomaticFailover, Handover, ReplicaArgs  # noqa: E402
-from components.args.rules import NODE_TIMEOUT_MS as NODE_TIMEOUT_RANGE  # noqa: E402
 from components.args.scheduling import Placement, Toleration  # noqa: E402
 from components.args.sentinel import Sentinel, SentinelReference  # noqa: E402
 from components.config.render import NODE_TIMEOUT_MS, base_file, live_file  # noqa: E402

@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from components.args.rules import NODE_TIMEOUT_MS
+from components.args.instance import NODE_TIMEOUT_MS
 from components.args.sentinel import SentinelSettings
 from components.config.versions import DEFAULT_LINE, RELEASES, image_of
 from components.names import MAX_INSTANCE_NAME, MAX_SENTINEL_OWNER

@@ -13,7 +13,7 @@ from valkeyctl.operations.preview import foretell
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, is_unknown, place_of
 from valkeyctl.providers.base import Connection, Props, Provider, options, urns
 from valkeyctl.providers.pulumi_compat import engine, requested_urn
-from valkeyctl.providers.replace_guard import refuse_replaced_provider
+from valkeyctl.providers.replace_guard import refuse_kubernetes_cluster_change, refuse_replaced_provider
 
 _UPDATE_KEYS = (
     "owner",
@@ -45,8 +45,7 @@ class PreflightProvider(Provider):
         the running instance does not allow. If a later resource rejected them, they would already be partly applied.
         Checks that need the Kubernetes cluster are skipped while an input is unknown.
         """
-        from valkeyctl.providers import preflight_checks as checks  # noqa: PLC0415
-        from valkeyctl.providers.preflight_checks import has_servers, refuse_to_drop_orphans  # noqa: PLC0415
+        from valkeyctl.operations.preflight import checks  # noqa: PLC0415
 
         refuse_move(olds, news)
         refuse_replaced_provider(olds, news)
@@ -56,20 +55,23 @@ class PreflightProvider(Provider):
         if not is_unknown({key: value for key, value in inputs.items() if key != "former_owners"}):
             found = checks.refuse_foreign_objects(inputs)
             if olds and not found:
-                checks.refuse_to_leave_behind(olds, inputs)
+                refuse_kubernetes_cluster_change(olds, inputs)
             running = checks.running_pods(inputs)
             checks.refuse_other_tls(inputs, running)  # Before the checks that `allow_data_loss` can override.
-            if has_servers(inputs):
+            if checks.has_servers(inputs):
                 checks.refuse_other_architecture(inputs)  # Before the volume checks, whose fix would not help.
-            refuse_to_drop_orphans(olds, inputs)  # Before the checks that treat orphaned Pods as missing.
+            checks.refuse_orphan_removal(
+                olds, inputs, engine()
+            )  # Before the checks that treat orphaned Pods as missing.
             if not olds:
                 checks.refuse_other_volumes(inputs, found)
-                checks.warn_of_taking_over(inputs, found)
-            if has_servers(inputs):
+                if not urns.is_in_state(requested_urn()):
+                    checks.warn_of_adoption(inputs, found, engine())
+            if checks.has_servers(inputs):
                 checks.refuse_unsafe_changes(olds, inputs, running)
                 checks.refuse_older_servers(olds, inputs)
-            checks.look_at_certificate(inputs, planning=True)
-            checks.warn_of_missing_classes(olds, inputs)
+            checks.check_certificate(inputs, engine(), planning=True)
+            checks.warn_of_missing_classes(olds, inputs, engine())
         return inputs
 
     def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
@@ -77,16 +79,15 @@ class PreflightProvider(Provider):
 
         A new namespace or instance name is a replacement.
         """
-        from valkeyctl.providers import preflight_steps as steps  # noqa: PLC0415
-        from valkeyctl.providers.preflight_checks import has_servers  # noqa: PLC0415
+        from valkeyctl.operations.preflight import checks, steps  # noqa: PLC0415
 
         replaces = changed(olds, news, ("namespace", "instance"))
         differs = bool(changed(olds, news, _UPDATE_KEYS))
-        if not replaces and not is_unknown(news) and has_servers(news):
-            for line in foretell(olds, news):
+        if not replaces and not is_unknown(news) and checks.has_servers(news):
+            pending = [*steps.preview_scale_in(news), *steps.preview_pause(news)]
+            for line in (*foretell(olds, news), *pending):
                 engine().to_do(line)
-            differs |= steps.say_who_goes(news)
-            differs |= steps.say_who_rests(news)
+            differs |= bool(pending)
         return dynamic.DiffResult(changes=bool(replaces or differs), replaces=replaces)
 
     def create_it(self, props: Props) -> dynamic.CreateResult:
@@ -96,20 +97,18 @@ class PreflightProvider(Provider):
         settings before they reach a ConfigMap. Existing objects are not in Pulumi's state unless this is a replacement
         (`pulumi up --replace`), so their old field managers are released.
         """
-        from valkeyctl.providers import preflight_checks as checks  # noqa: PLC0415
-        from valkeyctl.providers import preflight_steps as steps  # noqa: PLC0415
-        from valkeyctl.providers.preflight_checks import has_servers  # noqa: PLC0415
+        from valkeyctl.operations.preflight import checks, steps  # noqa: PLC0415
 
         found = checks.refuse_foreign_objects(props)
-        checks.look_at_certificate(props)
-        steps.await_leaving(props, found)
+        checks.check_certificate(props, engine())
+        steps.wait_for_terminating(props, found, engine())
         if not urns.is_in_state(requested_urn()):
-            steps.release(props, found)
-        if has_servers(props):
+            steps.release_field_managers(props, found)
+        if checks.has_servers(props):
             checks.refuse_other_architecture(props)
-            steps.try_settings({}, props)
-            steps.make_words(props)
-            steps.pause_or_wake(props)
+            steps.dry_run_config({}, props, engine())
+            steps.ensure_shared_objects(props)
+            steps.pause_or_resume(props, engine())
         return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", dict(props))
 
     def update_it(self, olds: Props, news: Props) -> Props:
@@ -118,20 +117,18 @@ class PreflightProvider(Provider):
         Switchovers away from members to be removed, and the preparation for a pause, must happen here: the StatefulSets
         are updated next, and they stop Pods regardless of role.
         """
-        from valkeyctl.providers import preflight_checks as checks  # noqa: PLC0415
-        from valkeyctl.providers import preflight_steps as steps  # noqa: PLC0415
-        from valkeyctl.providers.preflight_checks import has_servers  # noqa: PLC0415
+        from valkeyctl.operations.preflight import checks, steps  # noqa: PLC0415
 
         found = checks.refuse_foreign_objects(news)
-        checks.look_at_certificate(news)
-        steps.await_leaving(news, found)
-        if not has_servers(news):
+        checks.check_certificate(news, engine())
+        steps.wait_for_terminating(news, found, engine())
+        if not checks.has_servers(news):
             return dict(news)
-        steps.see_that_slots_fit(news)
-        steps.try_settings(olds, news)
-        steps.make_words(news)
-        steps.move_roles_away(news)
-        steps.pause_or_wake(news)
+        steps.check_capacity(news, engine())
+        steps.dry_run_config(olds, news, engine())
+        steps.ensure_shared_objects(news)
+        steps.prepare_scale_in(news, engine())
+        steps.pause_or_resume(news, engine())
         return dict(news)
 
     def delete_it(self, props: Props) -> None:
@@ -145,26 +142,20 @@ class PreflightProvider(Provider):
         """
         from valkeyctl.kube.ownership import remove_owned  # noqa: PLC0415
         from valkeyctl.kube.status import remove_traces  # noqa: PLC0415
+        from valkeyctl.operations.preflight import checks  # noqa: PLC0415
         from valkeyctl.operations.session import api_of  # noqa: PLC0415
         from valkeyctl.operations.teardown import remember  # noqa: PLC0415
-        from valkeyctl.providers.preflight_checks import (  # noqa: PLC0415
-            claims_of,
-            delete_orphans,
-            has_servers,
-            objects_of,
-            workloads_of,
-        )
 
         place = place_of(props)
         api, owner_ids = api_of(place), owners({}, props)
-        leftovers = {item for item in objects_of(props) if item.kind != "PersistentVolumeClaim"}
-        if has_servers(props):
-            leftovers |= workloads_of(api, place)
+        leftovers = {item for item in checks.objects_of(props) if item.kind != "PersistentVolumeClaim"}
+        if checks.has_servers(props):
+            leftovers |= checks.workloads_of(api, place)
         for item in remove_owned(api, place.namespace, leftovers, owner_ids):
             engine().info(f"{item.kind} {item.name} was left by an interrupted run, and is deleted")
-        delete_orphans(props)
-        if has_servers(props):
-            remember(api, place.namespace, place.instance, place.owner, claims_of(props))
+        checks.delete_orphans(props, engine())
+        if checks.has_servers(props):
+            remember(api, place.namespace, place.instance, place.owner, checks.claims_of(props))
             remove_traces(api, place.namespace, place.instance, owner_ids)
 
 

@@ -190,7 +190,7 @@ def _identity(kind: str, urn: str, props: Props) -> _Identity:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Guard against the replacement of a Kubernetes provider that the program passes in.
+# Guards against a connection or Kubernetes provider that now points to another Kubernetes cluster.
 
 
 def refuse_replaced_provider(olds: Props, news: Props) -> None:
@@ -221,6 +221,37 @@ def refuse_replaced_provider(olds: Props, news: Props) -> None:
             "and run `pulumi up`; where the former address is gone, with `--refresh=false --target "
             "'**pulumi:providers:kubernetes**'`. After that, another kubeconfig replaces nothing.",
         )
+
+
+def refuse_kubernetes_cluster_change(olds: Props, news: Props) -> None:
+    """Reject a move to another Kubernetes cluster while objects of the instance remain in the previous one.
+
+    Call it if the new connection finds no objects. If both connections reach the same API server, the objects were
+    deleted manually, and the check passes.
+    """
+    from valkeyctl.kube.ownership import find  # noqa: PLC0415
+    from valkeyctl.operations.preflight.checks import objects_of  # noqa: PLC0415
+    from valkeyctl.operations.session import api_of  # noqa: PLC0415
+
+    before, after = way_of(olds), way_of(news)
+    if before == after or (former := server_of(before)) == server_of(after):
+        return
+    place, objects_remain = place_of(olds), True
+    if former:
+        # If the previous cluster does not respond, assume that the objects still exist.
+        with suppress(ValkeyctlError):
+            objects_remain = bool(find(api_of(place), place.namespace, objects_of(olds)))
+    if not objects_remain:
+        return
+    keys = [key for key in ("context", "kubeconfig") if olds.get(key) != news.get(key)]
+    raise ChangeRefused(
+        "nothing of the instance is where this leads now: it would be made there, empty, and what Pulumi has made so "
+        "far would run on where it is, without Pulumi knowing of it",
+        where=" and ".join(f"kubernetes.{key}" for key in keys),
+        remedy="Put it back as it was. To have the instance in another Kubernetes cluster, make a new stack for that "
+        "and copy the data. If the former cluster is gone, see "
+        "docs/troubleshooting.md#forget-a-deleted-kubernetes-cluster.",
+    )
 
 
 def _cluster(props: Props) -> Mapping[str, Any] | None:

@@ -26,8 +26,8 @@ from valkeyctl.kube.discovery import Directory
 from valkeyctl.kube.errors import KubeError
 from valkeyctl.operations import pod_wait, rollout, update
 from valkeyctl.operations.pod_wait import make_room
+from valkeyctl.operations.preflight import steps as preflight_steps
 from valkeyctl.operations.progress import ConvergeFailed, ProgressReporter
-from valkeyctl.providers import preflight_steps
 from valkeyctl.providers.preflight import PreflightProvider
 from valkeyctl.providers.slots import SlotAssignmentProvider
 

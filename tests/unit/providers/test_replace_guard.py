@@ -9,7 +9,7 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
 from tests.unit.providers.test_providers import OBJECTS, OWNER, SECRET, SET, STATUS, props
 from valkeyctl.operations.preflight.immutable import ChangeRefused
-from valkeyctl.providers import base, preflight, preflight_checks
+from valkeyctl.providers import base, preflight
 from valkeyctl.providers.password import PasswordProvider
 from valkeyctl.providers.preflight import PreflightProvider
 from valkeyctl.providers.replace_guard import Urns
@@ -25,11 +25,11 @@ PULUMIS = {"manager": "pulumi-kubernetes-0a1b2c3d", "operation": "Apply", "field
 def as_urn(monkeypatch: pytest.MonkeyPatch) -> Callable[[str], None]:
     """A run of its own; tells whose methods are called next."""
     urns = Urns()
-    for module in (base, preflight, preflight_checks):
+    for module in (base, preflight):
         monkeypatch.setattr(module, "urns", urns)
 
     def called(urn: str) -> None:
-        for module in (base, preflight, preflight_checks):
+        for module in (base, preflight):
             monkeypatch.setattr(module, "requested_urn", lambda: urn)
 
     return called

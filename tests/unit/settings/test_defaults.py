@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from components import FailoverArgs, ReplicaArgs
+from components.args.cluster import ClusterArgs
 from components.args.defaults import InstanceArgs, keys_of, laid_over
-from components.args.instance import ClusterArgs
 from settings import Settings, parse
 
 

@@ -8,7 +8,7 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.providers.test_providers import OBJECTS, props
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.errors import ApiUnreachable
-from valkeyctl.operations.preflight.compatibility import KubernetesTooOld, numbers_of, refuse_too_old
+from valkeyctl.operations.preflight.checks import KubernetesTooOld, numbers_of, refuse_too_old
 from valkeyctl.providers.preflight import PreflightProvider
 
 

@@ -16,11 +16,7 @@ from valkeyctl.kube.status import ensure_status, read_status
 from valkeyctl.operations import scale_in
 from valkeyctl.operations.config_check import Declared, rehearse
 from valkeyctl.operations.pause import Pausing, pause, to_do, wake
-from valkeyctl.operations.props import WRITE_PATIENCE_S, Props, changed, layout_of, place_of
-from valkeyctl.operations.scale_in import ReplicaScaleIn, ShardScaleIn, refuse_too_few
-from valkeyctl.operations.session import api_of
-from valkeyctl.operations.teardown import recall
-from valkeyctl.providers.preflight_checks import (
+from valkeyctl.operations.preflight.checks import (
     architecture_of,
     claims_of,
     is_dataset,
@@ -28,14 +24,18 @@ from valkeyctl.providers.preflight_checks import (
     settings_of,
     shards_of,
 )
-from valkeyctl.providers.pulumi_compat import engine
+from valkeyctl.operations.progress import Engine
+from valkeyctl.operations.props import WRITE_PATIENCE_S, Props, changed, layout_of, place_of
+from valkeyctl.operations.scale_in import ReplicaScaleIn, ShardScaleIn, refuse_too_few
+from valkeyctl.operations.session import api_of
+from valkeyctl.operations.teardown import recall
 
 
-def say_who_goes(props: Props) -> bool:
-    """Log a pending removal of members, its switchovers, and Sentinel scaling. Return whether any is pending."""
+def preview_scale_in(props: Props) -> list[str]:
+    """Return the preview lines for Sentinel scaling, and for a pending removal of members and its switchovers."""
     place, spec = place_of(props), _replica_scale_in(props)
     if props.get("paused"):
-        return False
+        return []
     sentinels, roles_that_move = "", scale_in.roles_that_move
     if is_dataset(props):
         from valkeyctl.operations.replication import scale_in as replication_scale_in  # noqa: PLC0415
@@ -44,43 +44,37 @@ def say_who_goes(props: Props) -> bool:
             replication_scale_in.sentinels_that_change(sentinels_of(props), place),
             replication_scale_in.roles_that_move,
         )
-    if sentinels:
-        engine().to_do(sentinels)
+    lines = [sentinels] if sentinels else []
     removed: Sequence[Member] = ()
     if props.get("replicas") is not None:
         with suppress(ValkeyctlError):  # Other checks report an unreachable API server.
             removed = scale_in.members_that_go(place, spec.replicas)
     if not removed:
-        return bool(sentinels)
-    engine().to_do(f"take out {', '.join(map(str, removed))}")
-    for line in roles_that_move(place, spec):
-        engine().to_do(line)
-    return True
+        return lines
+    return [*lines, f"take out {', '.join(map(str, removed))}", *roles_that_move(place, spec)]
 
 
-def say_who_rests(props: Props) -> bool:
-    """Log a pending pause or resume, and return whether there is one."""
+def preview_pause(props: Props) -> list[str]:
+    """Return the preview line for a pending pause or resume, if there is one."""
     watch = sentinels_of(props)
     suffix = f" and their {watch.replicas} Sentinels" if watch is not None and watch.own else ""
     line = to_do(place_of(props), paused=bool(props.get("paused")), shards=shards_of(props), beside=suffix)
-    if line:
-        engine().to_do(line)
-    return bool(line)
+    return [line] if line else []
 
 
-def await_leaving(props: Props, found: Mapping[Wanted, Object]) -> None:
+def wait_for_terminating(props: Props, found: Mapping[Wanted, Object], engine: Engine) -> None:
     """Wait until the terminating objects in `found` are gone, such as after a recent scale-in or destroy."""
     place = place_of(props)
-    wait_until_gone(api_of(place), place.namespace, found, engine().waiting)
+    wait_until_gone(api_of(place), place.namespace, found, engine.waiting)
 
 
-def release(props: Props, found: Mapping[Wanted, Object]) -> None:
+def release_field_managers(props: Props, found: Mapping[Wanted, Object]) -> None:
     """Release the fields that Pulumi's field managers from a lost state still own, so that Pulumi can write them."""
     place = place_of(props)
     release_fields(api_of(place, patience_s=WRITE_PATIENCE_S), place.namespace, found)
 
 
-def try_settings(olds: Props, news: Props) -> None:
+def dry_run_config(olds: Props, news: Props, engine: Engine) -> None:
     """Dry-run the settings if they or the image changed. Raises SettingRefused if a server rejects one."""
     start: Mapping[str, Any] = news.get("start") or {}
     live, at_start = (bool(news.get(key) and changed(olds, news, (key,))) for key in ("settings", "start"))
@@ -96,10 +90,10 @@ def try_settings(olds: Props, news: Props) -> None:
         cluster=not is_dataset(news),
         placement=news.get("trial_placement") or {},
     )
-    rehearse(place_of(news), spec, live=live, at_start=at_start, engine=engine())
+    rehearse(place_of(news), spec, live=live, at_start=at_start, engine=engine)
 
 
-def make_words(props: Props) -> None:
+def ensure_shared_objects(props: Props) -> None:
     """Create the status ConfigMap, the desired-state ConfigMap and the Lease if they are missing. Idempotent.
 
     If the instance is recreated on retained PVCs, the status is restored from their annotations.
@@ -113,7 +107,7 @@ def make_words(props: Props) -> None:
         ensure(api, place.namespace, place.instance, place.owner, architecture=architecture)
 
 
-def see_that_slots_fit(props: Props) -> None:
+def check_capacity(props: Props, engine: Engine) -> None:
     """Reject a scale-in if the remaining shards lack the memory for the migrated slots."""
     shards, slots = shards_of(props), props.get("slots")
     if shards is None or props.get("paused"):
@@ -126,10 +120,10 @@ def see_that_slots_fit(props: Props) -> None:
         port=int(props.get("port") or 6379),
         credentials=props.get("credentials"),
     )
-    refuse_too_few(place_of(props), spec, engine(), patience_s=WRITE_PATIENCE_S)
+    refuse_too_few(place_of(props), spec, engine, patience_s=WRITE_PATIENCE_S)
 
 
-def move_roles_away(props: Props) -> None:
+def prepare_scale_in(props: Props, engine: Engine) -> None:
     """Switch over from primaries that a scale-in removes, and deregister the Sentinels that it removes."""
     if props.get("paused"):  # `replicas` cannot change in a pause; surplus members belong to shards being deleted.
         return
@@ -139,21 +133,21 @@ def move_roles_away(props: Props) -> None:
     )
     if not is_dataset(props):
         if removed:
-            scale_in.retreat(place, spec, engine(), engine().progress)
+            scale_in.retreat(place, spec, engine, engine.progress)
         return
     from valkeyctl.operations.replication import scale_in as replication_scale_in  # noqa: PLC0415
 
     if removed:
-        replication_scale_in.retreat(place, spec, engine(), engine().progress)
+        replication_scale_in.retreat(place, spec, engine, engine.progress)
     if (watch := sentinels_of(props)) is not None:
-        replication_scale_in.release_sentinels(watch, place, spec, engine(), engine().progress)
+        replication_scale_in.release_sentinels(watch, place, spec, engine, engine.progress)
 
 
 def _replica_scale_in(props: Props) -> ReplicaScaleIn:
     return ReplicaScaleIn(int(props.get("replicas") or 0), int(props.get("port") or 6379), props.get("credentials"))
 
 
-def pause_or_wake(props: Props) -> None:
+def pause_or_resume(props: Props, engine: Engine) -> None:
     """Prepare the members to stop without losing writes if `paused` is set, and otherwise to resume. Idempotent."""
     spec = Pausing(
         settings=settings_of(props),
@@ -166,4 +160,4 @@ def pause_or_wake(props: Props) -> None:
         from valkeyctl.operations.replication import scale_in as replication_scale_in  # noqa: PLC0415
 
         action = replication_scale_in.pause
-    action(place_of(props), spec, engine(), engine().progress)
+    action(place_of(props), spec, engine, engine.progress)

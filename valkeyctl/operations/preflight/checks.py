@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+import re
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
-from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.client import Api, Object, path_of, terminating
+from valkeyctl.kube.desired_state import declared_architecture
 from valkeyctl.kube.discovery import Directory, SentinelDirectory, shard_of
+from valkeyctl.kube.errors import ApiError, KubeError
 from valkeyctl.kube.labels import (
     CLUSTER,
+    COMPONENT_LABEL,
     FAILOVER,
+    OWNER_ANNOTATION,
     REPLICA,
     SENTINEL,
     declared_name,
@@ -27,7 +30,6 @@ from valkeyctl.kube.secrets import running_servers, runs
 from valkeyctl.kube.status import parse_status, read_status
 from valkeyctl.kube.workloads import Orphan, delete_now, find_orphans
 from valkeyctl.operations.drift import refuse_downgrade, refuse_other_password
-from valkeyctl.operations.preflight.compatibility import refuse_another_kind, refuse_too_old
 from valkeyctl.operations.preflight.immutable import (
     ChangeRefused,
     owners,
@@ -43,12 +45,10 @@ from valkeyctl.operations.preflight.storage import (
     refuse_without_last_primaries,
 )
 from valkeyctl.operations.preflight.tls import PodGroup, look_at_certificates, refuse_other_language
+from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import Place, Props, is_unknown, place_of
 from valkeyctl.operations.session import api_of
-from valkeyctl.operations.teardown import recall
-from valkeyctl.providers.base import urns
-from valkeyctl.providers.pulumi_compat import engine, requested_urn
-from valkeyctl.providers.replace_guard import server_of, way_of
+from valkeyctl.operations.teardown import REMEMBERED_ANNOTATION, recall
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Accessors for the inputs of `Preflight`.
@@ -107,7 +107,7 @@ def workloads_of(api: Api, place: Place) -> set[Wanted]:
 # removed. If their StatefulSet is no longer declared, nothing would remove them at all.
 
 
-def refuse_to_drop_orphans(olds: Props, news: Props) -> None:
+def refuse_orphan_removal(olds: Props, news: Props, engine: Engine) -> None:
     """Reject a spec that removes or pauses an orphaned Pod, and warn about those that will be adopted. Read-only.
 
     Raises ChangeRefused, or API errors.
@@ -123,13 +123,13 @@ def refuse_to_drop_orphans(olds: Props, news: Props) -> None:
             f"delete pod {_named(dropped, ' ')}`.",
         )
     if found:
-        engine().warn(
+        engine.warn(
             f"Pods are there without their StatefulSet: {_named(found, ', ')}. `pulumi up` makes it anew around them. "
             "They aren't asked until then, so a preview takes them for missing, and may not tell all that follows."
         )
 
 
-def delete_orphans(props: Props) -> None:
+def delete_orphans(props: Props, engine: Engine) -> None:
     """Delete the orphaned Pods of a destroyed instance, unless another stack owns it. Idempotent; raises API errors."""
     place, found = place_of(props), _orphans(props, _workloads(props))
     api = api_of(place)
@@ -139,7 +139,7 @@ def delete_orphans(props: Props) -> None:
         return
     for orphan in found:
         delete_now(api, place.namespace, orphan.pod, uid=orphan.uid)
-        engine().info(f"Pod {orphan.pod} was left without its StatefulSet, and is deleted")
+        engine.info(f"Pod {orphan.pod} was left without its StatefulSet, and is deleted")
 
 
 def _orphans(props: Props, workloads: set[str]) -> list[Orphan]:
@@ -195,33 +195,6 @@ def refuse_foreign_objects(props: Props) -> Mapping[Wanted, Object]:
     return refuse_foreign(api_of(place), place.namespace, wanted, owners({}, props))
 
 
-def refuse_to_leave_behind(olds: Props, news: Props) -> None:
-    """Reject a move to another Kubernetes cluster while objects of the instance remain in the previous one.
-
-    Call it if the new connection finds no objects. If both connections reach the same API server, the objects were
-    deleted manually, and the check passes.
-    """
-    before, after = way_of(olds), way_of(news)
-    if before == after or (former := server_of(before)) == server_of(after):
-        return
-    place, objects_remain = place_of(olds), True
-    if former:
-        # If the previous cluster does not respond, assume that the objects still exist.
-        with suppress(ValkeyctlError):
-            objects_remain = bool(find(api_of(place), place.namespace, objects_of(olds)))
-    if not objects_remain:
-        return
-    keys = [key for key in ("context", "kubeconfig") if olds.get(key) != news.get(key)]
-    raise ChangeRefused(
-        "nothing of the instance is where this leads now: it would be made there, empty, and what Pulumi has made so "
-        "far would run on where it is, without Pulumi knowing of it",
-        where=" and ".join(f"kubernetes.{key}" for key in keys),
-        remedy="Put it back as it was. To have the instance in another Kubernetes cluster, make a new stack for that "
-        "and copy the data. If the former cluster is gone, see "
-        "docs/troubleshooting.md#forget-a-deleted-kubernetes-cluster.",
-    )
-
-
 def refuse_other_storage(olds: Props, news: Props) -> None:
     """Reject an unsupported change to the storage, unless the instance was never Ready and its objects are gone."""
     if is_unknown(news):
@@ -245,14 +218,13 @@ def refuse_other_volumes(news: Props, found: Mapping[Wanted, Object]) -> None:
     refuse_other_than_there(place_of(news), news, [key for key, item in found.items() if not terminating(item)])
 
 
-def warn_of_taking_over(news: Props, found: Mapping[Wanted, Object]) -> None:
+def warn_of_adoption(news: Props, found: Mapping[Wanted, Object], engine: Engine) -> None:
     """Warn before adopting a running instance that has this stack's owner annotation but is not in its state.
 
     Backends without organizations all use the name `organization`, so the stacks of two users can have the same owner.
     """
-    runs = any(key.kind == "StatefulSet" and not terminating(item) for key, item in found.items())
-    if runs and not urns.is_in_state(requested_urn()):
-        engine().warn(
+    if any(key.kind == "StatefulSet" and not terminating(item) for key, item in found.items()):
+        engine.warn(
             f"{news['instance']} is there already, made under the name of this very stack ({news['owner']}), and "
             "Pulumi gives no state of it. `pulumi up` takes it over as it stands, and `pulumi destroy` deletes it. "
             "That is right where the state was lost, and with `--replace`. If it is another person's, choose another "
@@ -260,10 +232,10 @@ def warn_of_taking_over(news: Props, found: Mapping[Wanted, Object]) -> None:
         )
 
 
-def warn_of_missing_classes(olds: Props, news: Props) -> None:
+def warn_of_missing_classes(olds: Props, news: Props, engine: Engine) -> None:
     """Warn if the StorageClass of new volumes does not exist."""
     for line in missing_classes(api_of(place_of(news)), olds, news):
-        engine().warn(line)
+        engine.warn(line)
 
 
 def refuse_unsafe_changes(olds: Props, news: Props, running: Sequence[Object]) -> None:
@@ -314,7 +286,112 @@ def refuse_older_servers(olds: Props, props: Props) -> None:
     )
 
 
-def look_at_certificate(props: Props, *, planning: bool = False) -> None:
+def check_certificate(props: Props, engine: Engine, *, planning: bool = False) -> None:
     """Reject an unusable TLS certificate. With `planning`, the Secret may be missing: the run may still create it."""
     if props.get("tls"):
-        look_at_certificates(place_of(props), props["tls"], engine(), planning=planning)
+        look_at_certificates(place_of(props), props["tls"], engine, planning=planning)
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The Kubernetes version.
+
+#: The first version that enables native sidecar containers by default. The agent runs as one.
+OLDEST = (1, 29)
+
+_VERSION_PATTERN = re.compile(r"v?(\d+)\.(\d+)")
+
+
+class KubernetesTooOld(KubeError):  # noqa: N818 - named after the event
+    """The Kubernetes cluster is older than the oldest supported version."""
+
+
+def refuse_too_old(api: Api) -> None:
+    """Raise KubernetesTooOld if the API server reports a version older than `OLDEST`.
+
+    A server that does not report its version is accepted, because it is most likely a recent one behind a proxy.
+    """
+    try:
+        version_info = api.get("/version")
+    except ApiError:
+        return
+    version = numbers_of(version_info)
+    if version is not None and version < OLDEST:
+        raise KubernetesTooOld(
+            f"this Kubernetes is {_text(version)}, and an instance needs {_text(OLDEST)} or newer: older ones don't "
+            "know the sidecar that runs beside each server",
+            where=str(api.target.origin),
+            remedy="Upgrade the cluster, or choose another context.",
+        )
+
+
+def numbers_of(told: Mapping[str, Any]) -> tuple[int, int] | None:
+    """Return (major, minor) from a `/version` response, or None if it contains no version."""
+    for text in (str(told.get("gitVersion") or ""), f"{told.get('major')}.{told.get('minor')}"):
+        if match := _VERSION_PATTERN.match(text):
+            return int(match[1]), int(match[2])
+    return None
+
+
+def _text(version: tuple[int, int]) -> str:
+    return f"{version[0]}.{version[1]}"
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Topology changes. A cluster and a replication group cannot be converted into each other in place.
+
+
+def refuse_another_kind(
+    place: Place, architecture: str, owners: Collection[str], claims: Collection[Wanted] = ()
+) -> None:
+    """Refuse a change between cluster and replication, for a running instance or for its retained PVCs.
+
+    `claims` are the desired PVCs. Changes between `replica` and `failover` are allowed, because both use the same data
+    and objects. Raises ChangeRefused or KubeError.
+    """
+    api = api_of(place)
+    status = read_status(api, place.namespace, place.instance)
+    if status is not None and not status.destroying:
+        config_map = api.find(path_of("v1", "configmaps", place.namespace, declared_name(place.instance)))
+        before = declared_architecture(config_map) if _owner(config_map) in owners else ""
+        if _is_incompatible(before, architecture):
+            raise ChangeRefused(
+                f"{place.instance} is a {before} instance, and {architecture} is declared: {_reason(before)}",
+                where="architecture",
+                remedy=f"Put `architecture: {before}` back. To change it, declare a new instance of the architecture "
+                f"{architecture} beside it, copy the data, lead the applications there, and take {place.instance} out "
+                "then.",
+            )
+        return
+    retained = {
+        claim.name: str((item["metadata"].get("labels") or {}).get(COMPONENT_LABEL) or "")
+        for claim, item in find(api, place.namespace, claims).items()
+        if status is not None or REMEMBERED_ANNOTATION in (item["metadata"].get("annotations") or {})
+    }
+    incompatible = sorted(name for name, before in retained.items() if _is_incompatible(before, architecture))
+    if incompatible:
+        before = retained[incompatible[0]]
+        raise ChangeRefused(
+            f"the volumes that stayed when {place.instance} was destroyed are of a {before} instance, and "
+            f"{architecture} is declared: {_reason(before)}",
+            where="architecture",
+            remedy=f"Put `architecture: {before}` back, or give the new instance another name. If nothing on the "
+            f"volumes is wanted, run `kubectl -n {place.namespace} delete pvc {' '.join(incompatible)}`.",
+        )
+
+
+def _is_incompatible(before: str, architecture: str) -> bool:
+    return bool(before) and (before == CLUSTER) != (architecture == CLUSTER)
+
+
+def _reason(before: str) -> str:
+    if before == CLUSTER:
+        return "its keys are spread over shards by slots, which one dataset hasn't"
+    return (
+        "a server that isn't part of a cluster can't become one with its data, and clients have to speak otherwise to "
+        "a cluster"
+    )
+
+
+def _owner(known: Object | None) -> str:
+    metadata = (known or {}).get("metadata") or {}
+    return str((metadata.get("annotations") or {}).get(OWNER_ANNOTATION) or "")
