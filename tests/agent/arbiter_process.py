@@ -19,10 +19,10 @@ from valkeyctl.agent.failover.lease.fencing import NOBODY
 from valkeyctl.agent.failover.lease.runner import LeaseFailover
 from valkeyctl.agent.http import Web, probe
 from valkeyctl.agent.ipc import IpcChannel
-from valkeyctl.agent.member_status import Data
 from valkeyctl.agent.monitor import Phase, ServerState, Watch
 from valkeyctl.agent.replication.member_status import DATASET_LOOK, ReplicationMemberStatus
 from valkeyctl.agent.runtime import Threads
+from valkeyctl.dataplane.candidates import Data
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.client import Api, connect

@@ -13,9 +13,9 @@ import valkey
 from tests.dataplane.scenes import layout_of, look, primaries, run_fresh, spec_of, write
 from tests.dataplane.servers import READY_S, Fleet
 from valkeyctl.agent.datadir import read_disk
-from valkeyctl.agent.failover.candidates import CandidateRanking
 from valkeyctl.agent.failover.cluster_startup import Hold, Start, decide
-from valkeyctl.agent.member_status import Kind, MemberStatus, Server
+from valkeyctl.agent.member_status import MemberStatus, Server
+from valkeyctl.dataplane.candidates import CandidateRanking, Kind
 from valkeyctl.dataplane.cluster.conditions import Phase, report
 from valkeyctl.dataplane.model import Member, member_of_host
 from valkeyctl.dataplane.view import Role

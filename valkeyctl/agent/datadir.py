@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from valkeyctl.agent.config.files import read_shared
-from valkeyctl.agent.member_status import Data, Follower, Kind, MemberStatus, Owner
+from valkeyctl.agent.member_status import Follower, MemberStatus, Owner
+from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import SlotSet

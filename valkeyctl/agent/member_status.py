@@ -5,11 +5,12 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cached_property, lru_cache
 from typing import TypeVar, cast
 
+from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
 from valkeyctl.dataplane.view import Role
@@ -92,42 +93,6 @@ class Server(StrEnum):
     """The server responds to commands."""
 
 
-class Kind(StrEnum):
-    """The source of a member's dataset, ordered from the least to the most that is known about it."""
-
-    UNKNOWN = "unknown"
-    """The memory of a server that has not responded or was not polled yet. It may hold the newest data."""
-
-    NOTHING = "nothing"
-    """No data to load, or a replica that never completed a full sync."""
-    SNAPSHOT = "snapshot"
-    """An RDB file. Writes after the save are lost."""
-    LOG = "log"
-    """An AOF. It may lack up to two seconds of acknowledged writes, which the server buffers during an fsync."""
-    FULL_LOG = "full log"
-    """An AOF written with `appendfsync always`, which has every acknowledged write."""
-    LIVE = "live"
-    """The memory of a server that is a primary, or has synced with one since it started."""
-
-
-@dataclass(frozen=True)
-class Data:
-    """The dataset that a member has, or would load if its server started now.
-
-    Attributes:
-        kind: The source of the data.
-        replication_id: The replication stream, or "" if unknown.
-        offset: The position in that stream in bytes, or None if unknown. An AOF records no offset. For a primary's AOF,
-            this is the offset that in-sync replicas had reached when the server exited, if the agent saw it run.
-        written_at: The file's modification time, in Unix seconds on the member's machine. None for data in memory.
-    """
-
-    kind: Kind = Kind.NOTHING
-    replication_id: str = ""
-    offset: int | None = None
-    written_at: float | None = None
-
-
 @dataclass(frozen=True)
 class Owner:
     """A node that owns slots, according to the reporter's node table. `member` is None for an unknown host name."""
@@ -181,7 +146,7 @@ class MemberStatus:
     importing: SlotSet = EMPTY
     config_epoch: int = 0
     current_epoch: int = 0
-    data: Data = Data()
+    data: Data = field(default_factory=Data)
     synced: bool | None = None
     owners: tuple[Owner, ...] = ()
     followers: tuple[Follower, ...] = ()

@@ -6,6 +6,7 @@ import os
 import select
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -14,6 +15,7 @@ from functools import cached_property
 
 from valkeyctl.agent.client import Command, ErrorReply, Link, MalformedReply, Reply, connected
 from valkeyctl.agent.env import Log
+from valkeyctl.dataplane.candidates import AOF_KINDS, Data
 from valkeyctl.dataplane.cluster import parse
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -342,3 +344,47 @@ def _description(state: ServerState) -> str:
         return f"the server is {state.phase}{f': {state.detail}' if state.detail else ''}"
     role = "a replica" if state.is_replica else "a primary"
     return f"the server is {role}, {state.not_ready or 'ready'}"
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The offset that a replica without lag must have acknowledged.
+
+ACK_S = 1.5
+"""Maximum age, in seconds, of a healthy replica's last acknowledgment. Replicas acknowledge once a second."""
+
+
+class ReplicaOffsets:
+    """The local primary's replication offset as of about `ACK_S` ago, which is the baseline for replica lag.
+
+    The current offset would overstate the lag: under heavy load, megabytes are written between two acknowledgments. The
+    primary's AOF reaches at least the baseline, so the baseline stays valid after the server exits, until a server in
+    this Pod is a primary again or is linked to one.
+
+    Attributes:
+        place: The replication ID and the baseline offset; ("", 0) if there is none.
+    """
+
+    def __init__(self) -> None:
+        self._samples: deque[tuple[float, int]] = deque()
+        self.place = ("", 0)
+
+    def note(self, state: ServerState) -> None:
+        """Update the baseline from a poll of the local server, which must be serving."""
+        if state.is_replica:
+            self.place = ("", 0) if state.link_up else self.place
+            return
+        stream = state.facts.get("master_replid", "")
+        if stream != self.place[0]:
+            self._samples.clear()
+        if not self._samples or state.at > self._samples[-1][0]:
+            self._samples.append((state.at, int(state.facts.get("master_repl_offset", "0"))))
+        while len(self._samples) > 1 and self._samples[1][0] <= state.at - ACK_S:
+            self._samples.popleft()
+        self.place = (stream, self._samples[0][1])
+
+    def placed(self, left: Data) -> Data:
+        """Add the baseline to `left`, the data on disk, if that is an AOF without an offset of its own."""
+        stream, due = self.place
+        if left.kind in AOF_KINDS and left.offset is None and due:
+            return replace(left, replication_id=stream, offset=due)
+        return left

@@ -15,6 +15,10 @@ from valkeyctl.agent.client import ErrorReply, Link, MalformedReply
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.monitor import Phase, ServerState, Watch, is_numbered
+from valkeyctl.dataplane.candidates import (
+    Candidate,
+    best_first,
+)
 from valkeyctl.dataplane.cluster.election import see_through
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member, pod_name
@@ -63,8 +67,8 @@ class Copy:
 
 
 def copies(state: ServerState) -> list[Copy]:
-    """Return the online replicas of the local server, highest offset first."""
-    return sorted(_online(state), key=lambda copy: copy.offset, reverse=True)
+    """Return the online replicas of the local server, best candidate first."""
+    return best_first(_online(state), lambda replica: Candidate(None, replica.offset))
 
 
 def _online(state: ServerState) -> Iterator[Copy]:

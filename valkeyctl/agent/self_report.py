@@ -20,10 +20,10 @@ from valkeyctl.agent.datadir import (
     saves,
 )
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.failover.candidates import ReplicaOffsets
 from valkeyctl.agent.failover.cluster_startup import RULES, Rules
-from valkeyctl.agent.member_status import Data, Kind, MemberStatus, Server
-from valkeyctl.agent.monitor import Phase, ServerState, Watch
+from valkeyctl.agent.member_status import MemberStatus, Server
+from valkeyctl.agent.monitor import Phase, ReplicaOffsets, ServerState, Watch
+from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.info import directive
 from valkeyctl.dataplane.model import Endpoint

@@ -16,10 +16,11 @@ from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover.cluster_startup import Hold, Rules, Start, Told, decide, follows
 from valkeyctl.agent.failover.cluster_takeover import Upstream
 from valkeyctl.agent.ipc import IpcChannel
-from valkeyctl.agent.member_status import Data, Kind, MemberStatus, Server
+from valkeyctl.agent.member_status import MemberStatus, Server
 from valkeyctl.agent.monitor import Phase, ServerState, Watch
 from valkeyctl.agent.peers import Peers, RecentStatusCache, loads
 from valkeyctl.agent.self_report import StatusReporter
+from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import SlotSet, union
 from valkeyctl.dataplane.view import Role

@@ -6,8 +6,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Protocol, TypeVar
 
+from valkeyctl.dataplane.candidates import (
+    Candidate,
+    switchover_target,
+)
 from valkeyctl.dataplane.cluster.plan import Plan, Steps, plan
-from valkeyctl.dataplane.cluster.replicas import can_hand_over, lag_bytes, owner_of
+from valkeyctl.dataplane.cluster.replicas import can_hand_over, owner_of
 from valkeyctl.dataplane.cluster.rollout import upgraded_first
 from valkeyctl.dataplane.cluster.shards import Shard, decide_shards, owns_nothing
 from valkeyctl.dataplane.cluster.state import ClusterState
@@ -334,11 +338,11 @@ def _switchover_candidate(
 ) -> NodeView | None:
     """Return the eligible replica to promote: the desired primary if possible, otherwise the one with the least lag."""
 
-    def rank(node: NodeView) -> tuple[bool, int, int]:
-        return node.member.ordinal != wanted, lag_bytes(node, primary), node.member.ordinal
+    def describe(node: NodeView) -> Candidate:
+        return Candidate(node.member, node.offset, requested=node.member.ordinal == wanted)
 
     eligible = [node for node in shard.nodes if node is not primary and can_hand_over(k, shards, primary, node)]
-    return min(eligible, key=rank, default=None)
+    return switchover_target(eligible, describe, primary_offset=primary.offset)
 
 
 def _plan_single_member(k: ClusterState, member: Member) -> Next:

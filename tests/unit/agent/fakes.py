@@ -9,8 +9,9 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.member_status import Data, Follower, Kind, MemberStatus, Owner, Server
+from valkeyctl.agent.member_status import Follower, MemberStatus, Owner, Server
 from valkeyctl.agent.monitor import Phase, ServerState
+from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import SlotSet
 from valkeyctl.dataplane.view import Role

@@ -6,7 +6,8 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from tests.unit.agent.failover.startup_cases import node_id, stream
-from valkeyctl.agent.member_status import Data, Follower, Kind, MemberStatus, Owner, Server
+from valkeyctl.agent.member_status import Follower, MemberStatus, Owner, Server
+from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import equal_layout
 from valkeyctl.dataplane.view import Role

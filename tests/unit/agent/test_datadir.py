@@ -10,7 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from valkeyctl.agent.datadir import NODE_TABLE, Head, Unreadable, ceded, loads_log, persistence, read_disk, read_head
-from valkeyctl.agent.member_status import Data, Follower, Kind, MemberStatus, Owner
+from valkeyctl.agent.member_status import Follower, MemberStatus, Owner
+from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Member, member_of_host
 from valkeyctl.dataplane.slots import SlotSet
 from valkeyctl.dataplane.view import Role

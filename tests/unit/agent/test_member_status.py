@@ -8,7 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from valkeyctl.agent.member_status import Data, Follower, Kind, MemberStatus, Owner, Server
+from valkeyctl.agent.member_status import Follower, MemberStatus, Owner, Server
+from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import EMPTY, SLOTS, SlotSet
 from valkeyctl.dataplane.view import Role

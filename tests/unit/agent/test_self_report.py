@@ -9,9 +9,10 @@ import pytest
 
 from tests.unit.agent.fakes import ONE, ONE_ID, OTHER, OTHER_ID, PlayedWatch, place
 from valkeyctl.agent.datadir import Unreadable
-from valkeyctl.agent.member_status import Data, Kind, MemberStatus, Server
+from valkeyctl.agent.member_status import MemberStatus, Server
 from valkeyctl.agent.monitor import Phase, ServerState
 from valkeyctl.agent.self_report import FROZEN_S, StatusReporter
+from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import SlotSet
 from valkeyctl.dataplane.view import Role

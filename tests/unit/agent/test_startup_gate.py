@@ -30,9 +30,10 @@ from valkeyctl.agent.config.render import PROCESS_FILE
 from valkeyctl.agent.datadir import NODE_TABLE, Unreadable
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.cluster_startup import Rules
-from valkeyctl.agent.member_status import Data, Kind, MemberStatus, Owner, Server
+from valkeyctl.agent.member_status import MemberStatus, Owner, Server
 from valkeyctl.agent.monitor import Phase
 from valkeyctl.agent.startup_gate import ENOUGH, PROMISE_S, SET_ASIDE, TOLD_S, StartupGate
+from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Member
 
 

@@ -9,8 +9,8 @@ import pytest
 from tests.unit.agent.fakes import place
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.failover.cluster_startup import RULES
-from valkeyctl.agent.member_status import Kind
 from valkeyctl.agent.self_report import StoppedServerFiles
+from valkeyctl.dataplane.candidates import Kind
 
 
 def with_log(folder: Path) -> None:

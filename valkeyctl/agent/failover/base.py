@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
-from valkeyctl.agent.member_status import Kind
 from valkeyctl.agent.replication.member_status import ReplicationMemberStatus
+from valkeyctl.dataplane.candidates import Kind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.desired_state import DeclaredDataset
 

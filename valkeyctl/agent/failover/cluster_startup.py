@@ -16,8 +16,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 
-from valkeyctl.agent.failover.candidates import CandidateRanking
-from valkeyctl.agent.member_status import Kind, MemberStatus, Owner, Server
+from valkeyctl.agent.member_status import MemberStatus, Owner, Server
+from valkeyctl.dataplane.candidates import CandidateRanking, Kind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import SlotSet, union
 from valkeyctl.dataplane.view import Role

@@ -17,13 +17,13 @@ from valkeyctl.agent.client import ErrorReply, Link, MalformedReply
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.datadir import node_table
 from valkeyctl.agent.env import Log
-from valkeyctl.agent.failover.candidates import NONE, CandidateRanking
 from valkeyctl.agent.failover.cluster_startup import RULES, Rules, Told, follows, newer_owners
-from valkeyctl.agent.member_status import Kind, MemberStatus, Owner, Server
+from valkeyctl.agent.member_status import MemberStatus, Owner, Server
 from valkeyctl.agent.monitor import ServerState, Watch
 from valkeyctl.agent.peers import Peers, RecentStatusCache, loads
 from valkeyctl.agent.prestop import must_not_take_over
 from valkeyctl.agent.self_report import StatusReporter
+from valkeyctl.dataplane.candidates import NO_DATA_RANK, CandidateRanking, Kind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import union
 from valkeyctl.dataplane.view import Role
@@ -121,7 +121,7 @@ class _Case:
         rivals = [status for status in others if _has_comparable_data(status)]
         self.mute = {status.member for status in others} - {status.member for status in rivals}
         self.scale = CandidateRanking([me, *rivals])
-        self.rivals = sorted(rivals, key=self._rank)
+        self.rivals = sorted(rivals, key=self.scale.position)
         by_id = next((status for status in told.values() if status.node_id == office.node_id), None)
         # If the primary's Pod now has another node ID, that Pod's status proves that the old node is gone.
         self.primary = by_id or (told.get(office.member) if office.member is not None else None)
@@ -182,21 +182,15 @@ class _Case:
 
     def _better_candidates(self) -> list[MemberStatus]:
         """Return the other replicas that are better candidates, best first."""
-        return [
-            rival for rival in self.rivals if self._rank(rival) < self._rank(self.me) and self._has_useful_data(rival)
-        ]
+        own = self.scale.position(self.me)
+        return [rival for rival in self.rivals if self.scale.position(rival) < own and self._has_useful_data(rival)]
 
     def _has_useful_data(self, rival: MemberStatus) -> bool:
         """Return whether another replica has data that justifies a takeover."""
         primary = self.primary
         if primary is None or primary.node_id != self.office.node_id:
-            return self.scale.replica(rival) > NONE
+            return self.scale.replica(rival) > NO_DATA_RANK
         return self.scale.is_ahead(rival, primary)
-
-    def _rank(self, tale: MemberStatus) -> tuple[float, ...]:
-        """Return the sort key of a candidate: newest data first, then by shard and ordinal."""
-        first, second = self.scale.replica(tale)
-        return (-first, -second, tale.member.shard, tale.member.ordinal)
 
     def _silent(self) -> list[Member]:
         """Return the primary's other replicas whose agents or servers do not answer."""

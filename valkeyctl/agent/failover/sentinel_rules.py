@@ -16,11 +16,10 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 from valkeyctl.agent.failover.base import StartAs, Told, Wait
-from valkeyctl.agent.failover.candidates import CandidateRanking
 from valkeyctl.agent.failover.cluster_startup import Rules
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum
-from valkeyctl.agent.member_status import Kind
 from valkeyctl.agent.replication.member_status import ReplicationMemberStatus
+from valkeyctl.dataplane.candidates import CandidateRanking, Kind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import majority
 

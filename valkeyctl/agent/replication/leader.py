@@ -6,7 +6,6 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.failover.candidates import LOGS
 from valkeyctl.agent.monitor import ServerState
 from valkeyctl.agent.reconcile.health import HealthResult
 from valkeyctl.agent.reconcile.leader import Leader
@@ -15,6 +14,7 @@ from valkeyctl.agent.reconcile.outcome import ReconcileResult
 from valkeyctl.agent.reconcile.routing import Clients
 from valkeyctl.agent.replication.member_status import DatasetState, of_dataset
 from valkeyctl.agent.runtime import Runtime
+from valkeyctl.dataplane.candidates import AOF_KINDS
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.client import Api
@@ -157,7 +157,7 @@ def make_leader(agent: ReplicationAgent, runtime: Runtime) -> Leader:
         return {
             member_status.data.replication_id: member_status.data.offset or 0
             for member_status in statuses
-            if member_status.data.kind in LOGS
+            if member_status.data.kind in AOF_KINDS
         }
 
     def attend(held: Held[DeclaredDataset]) -> ReconcileResult:

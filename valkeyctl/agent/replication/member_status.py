@@ -12,10 +12,10 @@ from functools import cached_property
 from valkeyctl.agent.client import MalformedReply, Reply
 from valkeyctl.agent.datadir import Unreadable
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.failover.candidates import ReplicaOffsets
-from valkeyctl.agent.member_status import Data, Fields, Kind, Server, member_of_text, member_or_none
+from valkeyctl.agent.member_status import Fields, Server, member_of_text, member_or_none
 from valkeyctl.agent.member_status import text_of as text_field
-from valkeyctl.agent.monitor import Phase, PollQuery, ServerState, Watch, text_of
+from valkeyctl.agent.monitor import Phase, PollQuery, ReplicaOffsets, ServerState, Watch, text_of
+from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.replication import parse
 from valkeyctl.dataplane.replication.model import History, ServerView

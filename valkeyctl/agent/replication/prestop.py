@@ -15,10 +15,14 @@ from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.monitor import ServerState, Watch
 from valkeyctl.agent.replication.desired_state import DesiredStateCache
 from valkeyctl.agent.replication.member_status import of_dataset
+from valkeyctl.dataplane.candidates import (
+    Candidate,
+    best_first,
+)
 from valkeyctl.dataplane.cluster.parse import SAY_HOW_FAR
 from valkeyctl.dataplane.errors import Interrupted, ValkeyctlError
 from valkeyctl.dataplane.model import Address, Endpoint, Member
-from valkeyctl.dataplane.replication.model import ListedReplica
+from valkeyctl.dataplane.replication.model import ListedReplica, failover_to, switchover_result
 
 if TYPE_CHECKING:
     from valkeyctl.agent.replication.heal import Watchers
@@ -39,7 +43,7 @@ HURRY_S = 1.0
 def in_sync(
     state: ServerState, member_at: Callable[[str], Member | None], *, silent_s: float = math.inf
 ) -> dict[Member, ListedReplica]:
-    """Return the online replicas of the local primary, highest offset first. Empty if the server is no primary.
+    """Return the online replicas of the local primary, best candidate first. Empty if the server is no primary.
 
     Replicas that have not acknowledged an offset for `silent_s` seconds are omitted.
     """
@@ -48,7 +52,7 @@ def in_sync(
         return {}
     listed = live.view(Endpoint(Member(0, 0), "", "", "")).replicas
     responsive = (one for one in listed if one.online and (one.lag_s or 0) < silent_s)
-    online = sorted(responsive, key=lambda one: one.offset, reverse=True)
+    online = best_first(responsive, lambda one: Candidate(member_at(one.at.host), one.offset))
     named = ((member_at(one.at.host), one) for one in online)
     return {member: one for member, one in named if member is not None}
 
@@ -72,7 +76,7 @@ class ReplicationSwitchover:
         self._log = log
 
     def to_best(self, deadline: float) -> str:
-        """Try the online replicas, highest offset first, until one takes over. Return a human-readable outcome.
+        """Try the online replicas, best candidate first, until one takes over. Return a human-readable outcome.
 
         `deadline` is a monotonic time. Never raises.
         """
@@ -91,7 +95,7 @@ class ReplicationSwitchover:
         """Switch over to `member`, which the local server lists as `at`. Return whether the server is now a replica."""
         try:
             with self._own_server() as link:
-                reply = link.ask(("FAILOVER", "TO", at.host, at.port, "TIMEOUT", TRY_MS))[0]
+                reply = link.ask(failover_to(at, TRY_MS))[0]
         except (OSError, MalformedReply) as error:
             self._log.warning("handover", f"the own server can't be asked: {error}")
             return False
@@ -105,8 +109,8 @@ class ReplicationSwitchover:
             live = of_dataset(self._watch.look_again(1.0))
             if live is None:
                 return False
-            if live.facts.get("master_failover_state", "no-failover") == "no-failover":
-                return live.is_replica
+            if (switched := switchover_result(live.facts)) is not None:
+                return switched
             time.sleep(LOOK_S)
         return False
 
@@ -199,7 +203,7 @@ class SentinelSwitchover:
     log: Log
 
     def __call__(self, deadline: float) -> str:
-        """Try the online replicas, highest offset first, until one takes over. Return a human-readable outcome.
+        """Try the online replicas, best candidate first, until one takes over. Return a human-readable outcome.
 
         `deadline` is a monotonic time. Never raises.
         """

@@ -4,6 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from valkeyctl.dataplane.candidates import (
+    Candidate,
+    failover_target,
+)
 from valkeyctl.dataplane.cluster.membership import knows
 from valkeyctl.dataplane.cluster.shards import Shard, asks_for_votes, has_copy
 from valkeyctl.dataplane.cluster.state import ClusterState
@@ -113,8 +117,8 @@ def _plan_failover(k: ClusterState, shard: Shard, found: PlanBuilder) -> None:
 
 
 def best_copy(heirs: Sequence[NodeView]) -> NodeView:
-    """Return the best failover candidate: by highest offset, then most keys, then lowest ordinal."""
-    return max(heirs, key=lambda n: (n.offset, n.keys, -n.member.ordinal))
+    """Return the best failover candidate among the replicas of a lost primary."""
+    return failover_target(heirs, lambda node: Candidate(node.member, node.offset, keys=node.keys))
 
 
 def _detach_a_replica(k: ClusterState, shard: Shard, found: PlanBuilder) -> None:

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from valkeyctl.dataplane.candidates import (
+    Candidate,
+    switchover_target,
+)
 from valkeyctl.dataplane.cluster.membership import remind_of_slots
 from valkeyctl.dataplane.cluster.plan import Plan, Steps, plan
-from valkeyctl.dataplane.cluster.replicas import can_hand_over, hand_over, is_fit, lag_bytes, move_role, owner_of
+from valkeyctl.dataplane.cluster.replicas import can_hand_over, hand_over, is_fit, move_role, owner_of
 from valkeyctl.dataplane.cluster.shards import Shard, decide_shards, owns_nothing
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import WaitReason
@@ -78,7 +82,9 @@ def _plan_shard_scale_in(
                 found.wait(node.member, f"it hears that {primary.member} has taken over")
         return
     candidates = [node for node in shard.nodes if node.member.ordinal < keep and is_fit(node, primary)]
-    best = min(candidates, key=lambda node: (lag_bytes(node, primary), node.member.ordinal), default=None)
+    best = switchover_target(
+        candidates, lambda node: Candidate(node.member, node.offset), primary_offset=primary.offset
+    )
     if best is None:
         found.wait(
             first,

@@ -16,7 +16,7 @@ from valkeyctl.dataplane.plan import Plan
 from valkeyctl.dataplane.pool import ConnectionPool, MemberTracker
 from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.replication import plan as replication_plan
-from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
+from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView, failover_to
 from valkeyctl.dataplane.replication.observe import ask
 from valkeyctl.dataplane.replication.plan import Action, plan
 
@@ -101,7 +101,7 @@ def _commands(step: Action, at: Endpoint) -> list[Command]:
         case replication_plan.Replicate(to=to) | replication_plan.Demote(to=to):
             return [("REPLICAOF", to.host, to.port)]
         case replication_plan.Switchover(to=to):
-            return [("FAILOVER", "TO", to.host, to.port, "TIMEOUT", replication_plan.HANDOVER_TIMEOUT_MS)]
+            return [failover_to(to, replication_plan.HANDOVER_TIMEOUT_MS)]
         case replication_plan.AbortSwitchover():
             return [("FAILOVER", "ABORT")]
 

@@ -3,9 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 
+from valkeyctl.dataplane.candidates import (
+    Candidate,
+    failover_target,
+    initial_primary,
+    least_data_loss,
+)
 from valkeyctl.dataplane.info import trouble_of_heir
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.plan import Blocked
@@ -119,6 +125,20 @@ class ReplicationState:
         return [
             member for member, outcome in missing if isinstance(outcome, Unreachable) and outcome.why is Why.LOADING
         ]
+
+    def candidate(self, node: ServerView) -> Candidate:
+        """Describe a server for the candidate ranking."""
+        return Candidate(
+            node.member,
+            node.history.offset,
+            was_linked=node.was_linked,
+            desired=node.member in self.spec.members,
+            preferred=node.member.ordinal == self.spec.primary,
+            is_primary=node.role is Role.PRIMARY,
+            was_primary=node.member == self.incumbent,
+            replicas=self.followers(node.member, linked=False),
+            keys=node.keys,
+        )
 
     def is_outdone(self, primary: ServerView) -> bool:
         """Return whether a primary has had no replica since it started, and some replica has strictly more data.
@@ -298,8 +318,8 @@ def _surviving_primary(k: ReplicationState, claimants: Sequence[ServerView]) -> 
         return followed[0]
     containing = [node for node in claimants if all(_contains(k, node, other) for other in claimants)]
     if containing:
-        return max(containing, key=lambda node: _tiebreak_rank(k, node))
-    return max(claimants, key=lambda node: _data_loss_rank(k, node)) if k.spec.accept_data_loss else None
+        return failover_target(containing, k.candidate)
+    return least_data_loss(claimants, k.candidate) if k.spec.accept_data_loss else None
 
 
 def _contains(k: ReplicationState, one: ServerView, other: ServerView) -> bool:
@@ -334,11 +354,11 @@ def _most_advanced(k: ReplicationState, with_data: Sequence[ServerView]) -> Serv
     leading = [node for node in placed if not any(k.outdoes(other, node) for other in placed)]
     candidates = leading or with_data
     if len(candidates) == 1 or (leading and all(_contains(k, a, b) for a in leading for b in leading)):
-        return max(candidates, key=lambda node: _tiebreak_rank(k, node))
+        return failover_target(candidates, k.candidate)
     if leading and (chosen := _newest_history(k, leading)) is not None:
         return chosen
     if k.spec.accept_data_loss:
-        return max(candidates, key=lambda node: _data_loss_rank(k, node))
+        return least_data_loss(candidates, k.candidate)
     key_counts = ", ".join(f"{node.member} ({node.keys} keys)" for node in candidates)
     missing = " and ".join(map(str, k.may_hold_data))
     # The missing member is often the former primary, which starts last. Promoting another would lose its writes.
@@ -372,25 +392,8 @@ def _newest_history(k: ReplicationState, foremost: Sequence[ServerView]) -> Serv
     )
     for group in groups:
         if group:
-            return max(group, key=lambda node: (node.history.offset, _tiebreak_rank(k, node)))
+            return failover_target(group, k.candidate)
     return None
-
-
-def _tiebreak_rank(k: ReplicationState, node: ServerView) -> tuple[int | bool, ...]:
-    """Rank servers with equal data: linked since their start, still desired, preferred, last primary, and so on."""
-    return (
-        node.was_linked,
-        node.member in k.spec.members,
-        node.member.ordinal == k.spec.primary,
-        node.member == k.incumbent,
-        k.followers(node.member, linked=False),
-        -node.member.ordinal,
-    )
-
-
-def _data_loss_rank(k: ReplicationState, node: ServerView) -> tuple[int | bool, ...]:
-    """Rank servers whose data cannot be compared, once the user has accepted data loss. The most keys win."""
-    return (node.keys, node.history.offset, *_tiebreak_rank(k, node))
 
 
 def _promotion_blockers(k: ReplicationState, heir: ServerView) -> tuple[tuple[tuple[Member, str], ...], Blocked | None]:
@@ -458,19 +461,9 @@ def _bootstrap(k: ReplicationState) -> Choice:
                 "Bring its volumes back, or set `allowDataLoss: true` for the instance: then it begins anew, empty.",
             )
         )
-    candidate = max(k.nodes.values(), key=lambda node: _bootstrap_rank(k, node))
+    candidate = initial_primary(
+        k.nodes.values(), lambda node: replace(k.candidate(node), replicas=k.followers(node.member))
+    )
     if candidate in k.claimants and not waits:
         return Choice(primary=candidate)
     return Choice(heir=candidate, outdone=() if waits else tuple(k.claimants), waits=waits)
-
-
-def _bootstrap_rank(k: ReplicationState, node: ServerView) -> tuple[int | bool, ...]:
-    """Rank empty servers. One that has replicas already wins over the preferred one, to resume an interrupted run."""
-    return (
-        node.member in k.spec.members,
-        k.followers(node.member) > 0,
-        node.member.ordinal == k.spec.primary,
-        node in k.claimants,
-        node.member == k.incumbent,
-        -node.member.ordinal,
-    )

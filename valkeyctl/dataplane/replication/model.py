@@ -92,6 +92,22 @@ class SwitchoverState(StrEnum):
     RUNNING = "running"
 
 
+def failover_to(target: Address, timeout_ms: int) -> tuple[str | int, ...]:
+    """Build the `FAILOVER TO` command, which makes a primary swap roles with a replica without losing writes.
+
+    `target` must be the address that the primary lists in `INFO replication`. The primary pauses writes until the
+    replica has caught up. After `timeout_ms` it resumes them and keeps its role, because `FORCE` is never used.
+    """
+    return ("FAILOVER", "TO", target.host, target.port, "TIMEOUT", timeout_ms)
+
+
+def switchover_result(info: Mapping[str, str]) -> bool | None:
+    """Return whether `FAILOVER TO` succeeded, from the old primary's `INFO replication`. None if it is not over."""
+    if "role" not in info or info.get("master_failover_state", "no-failover") != "no-failover":
+        return None
+    return info["role"] == "slave"
+
+
 @dataclass(frozen=True)
 class History:
     """A server's position in the replication stream.

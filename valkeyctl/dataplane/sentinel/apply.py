@@ -16,6 +16,7 @@ from valkeyctl.dataplane.model import Directory, Endpoint, Member, where
 from valkeyctl.dataplane.plan import Done, Plan, Round
 from valkeyctl.dataplane.pool import ConnectionPool, MemberTracker
 from valkeyctl.dataplane.progress import Progress
+from valkeyctl.dataplane.replication.model import failover_to
 from valkeyctl.dataplane.sentinel import observe, steps
 from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelSpec, SentinelsView, SentinelView, ServerView
 from valkeyctl.dataplane.sentinel.observe import sentinels_over, servers_over
@@ -67,7 +68,7 @@ class SwitchoverRunner:
             return errors.ConnectFailed(f"{missing} has no Pod with an address", where=step.describe())
         endpoints = {member: servers[member] for member in (primary, step.to)}
         if isinstance(step, steps.Switchover):
-            command: Command = ("FAILOVER", "TO", step.target.host, step.target.port, "TIMEOUT", step.timeout_ms)
+            command = failover_to(step.target, step.timeout_ms)
             error = self._await_switchover(endpoints, primary, step.timeout_ms / 1000 + GRACE_S, command)
             return error or self._tell(leader, sentinels, ("SENTINEL", "FAILOVER", step.name))
         error = self._tell(leader, sentinels, ("SENTINEL", "FAILOVER", step.name, "COORDINATED"))

@@ -6,6 +6,10 @@ import time
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
+from valkeyctl.dataplane.candidates import (
+    Candidate,
+    switchover_target,
+)
 from valkeyctl.dataplane.errors import Blocked
 from valkeyctl.dataplane.info import line_of
 from valkeyctl.dataplane.model import Member
@@ -35,8 +39,6 @@ from valkeyctl.operations.switchover import FailoverMode, SwitchoverContext
 # The order is that of a cluster shard. First come the Pods that run no server, then the replicas one by one, each
 # synchronized before the next. A switchover follows, and the former primary is replaced last. Every step is planned
 # from freshly observed state, so a rollout can be interrupted at any point.
-
-IN_FLIGHT_BYTES = 1 << 16
 
 
 @dataclass(frozen=True)
@@ -109,17 +111,15 @@ def heir_of(
     `among` restricts the candidates.
     """
 
-    def rank(node: ServerView) -> tuple[bool, int, int]:
-        # Round the lag down: bytes that are in flight during the observation do not make a replica worse.
-        lag = max(0, primary.history.offset - node.history.offset) // IN_FLIGHT_BYTES
-        return node.member.ordinal != wanted, lag, node.member.ordinal
+    def describe(node: ServerView) -> Candidate:
+        return Candidate(node.member, node.history.offset, requested=node.member.ordinal == wanted)
 
     eligible = [
         node
         for member, node in k.nodes.items()
         if (among is None or member in among) and node is not primary and k.can_take_over(node, primary)
     ]
-    best = min(eligible, key=rank, default=None)
+    best = switchover_target(eligible, describe, primary_offset=primary.history.offset)
     return best.member if best else None
 
 

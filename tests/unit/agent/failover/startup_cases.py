@@ -7,7 +7,8 @@ from dataclasses import replace
 from enum import Enum
 
 from tests.unit.agent.failover.startup_world import Copy, Pod, World
-from valkeyctl.agent.member_status import Data, Kind, Server
+from valkeyctl.agent.member_status import Server
+from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Member
 
 WRITES = 100  # writes that the primary acknowledged

@@ -13,8 +13,9 @@ from dataclasses import dataclass, field, replace
 
 from valkeyctl.agent.failover.cluster_startup import Hold, Start, decide, follows
 from valkeyctl.agent.failover.cluster_takeover import How, Promote, stand_in
-from valkeyctl.agent.member_status import Data, Follower, Kind, MemberStatus, Owner, Server
+from valkeyctl.agent.member_status import Follower, MemberStatus, Owner, Server
 from valkeyctl.agent.startup_gate import PROMISE_S
+from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import EMPTY, equal_layout
 from valkeyctl.dataplane.view import Role

@@ -24,7 +24,8 @@ from tests.unit.agent.member_statuses import (
     told,
 )
 from valkeyctl.agent.failover.cluster_startup import RULES, Hold, Rules, Start, decide
-from valkeyctl.agent.member_status import Data, Follower, MemberStatus, Owner, Server
+from valkeyctl.agent.member_status import Follower, MemberStatus, Owner, Server
+from valkeyctl.dataplane.candidates import Data
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
 
 NOTHING = Data()

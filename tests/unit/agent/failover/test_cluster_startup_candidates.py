@@ -27,7 +27,8 @@ from tests.unit.agent.member_statuses import (
     told,
 )
 from valkeyctl.agent.failover.cluster_startup import RULES, Hold, Start, decide
-from valkeyctl.agent.member_status import Data, Kind, MemberStatus, Owner, Server
+from valkeyctl.agent.member_status import MemberStatus, Owner, Server
+from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Member
 
 MINE = snapshot(400)

@@ -13,10 +13,10 @@ from hypothesis import strategies as st
 from tests.unit.agent.failover.startup_cases import State, node_id, stream, succeed, world_of
 from tests.unit.agent.failover.startup_world import World
 from tests.unit.agent.member_statuses import LAYOUT, P0, P1, P2, R0, R0B, primary, replica
-from valkeyctl.agent.failover.candidates import CandidateRanking
 from valkeyctl.agent.failover.cluster_startup import RULES, Hold, Start, decide, follows, newer_owners
 from valkeyctl.agent.failover.cluster_takeover import Promote, stand_in
-from valkeyctl.agent.member_status import Data, Kind, MemberStatus, Owner, Server
+from valkeyctl.agent.member_status import MemberStatus, Owner, Server
+from valkeyctl.dataplane.candidates import CandidateRanking, Data, Kind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, union
 from valkeyctl.dataplane.view import Role

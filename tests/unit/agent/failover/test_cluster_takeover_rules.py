@@ -25,7 +25,8 @@ from tests.unit.agent.member_statuses import (
 )
 from valkeyctl.agent.failover.cluster_startup import RULES
 from valkeyctl.agent.failover.cluster_takeover import How, Promote, Stay, stand_in
-from valkeyctl.agent.member_status import Data, Kind, MemberStatus, Owner, Server
+from valkeyctl.agent.member_status import MemberStatus, Owner, Server
+from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
 from valkeyctl.dataplane.view import Role
 

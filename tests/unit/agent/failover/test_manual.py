@@ -8,7 +8,7 @@ import pytest
 
 from tests.unit.agent.replication.member_statuses import LOG, ME, NOTHING, SECOND, THIRD, down, empty, primary, replica
 from valkeyctl.agent.failover.base import HEARD_S, StartAs, Told, Wait, start_as
-from valkeyctl.agent.member_status import Data
+from valkeyctl.dataplane.candidates import Data
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.desired_state import DeclaredDataset
 

@@ -13,9 +13,10 @@ from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover import sentinel
 from valkeyctl.agent.failover.sentinel import SentinelMode
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum, SentinelReply
-from valkeyctl.agent.member_status import Data, Kind, Server
+from valkeyctl.agent.member_status import Server
 from valkeyctl.agent.monitor import Phase
 from valkeyctl.agent.replication.member_status import DatasetState, ReplicationMemberStatus
+from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Address
 
 if TYPE_CHECKING:

@@ -25,8 +25,9 @@ from valkeyctl.agent.failover.base import StartAs, Told, Wait
 from valkeyctl.agent.failover.cluster_startup import RULES
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum, SentinelReply
 from valkeyctl.agent.failover.sentinel_rules import LOCATED_S, StartupState, is_hopeless, may_replace, start_as
-from valkeyctl.agent.member_status import Data, Kind, Server
+from valkeyctl.agent.member_status import Server
 from valkeyctl.agent.replication.member_status import ReplicationMemberStatus
+from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.view import Role
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from valkeyctl.agent.member_status import Data, Kind, Server
+from valkeyctl.agent.member_status import Server
 from valkeyctl.agent.replication.member_status import ReplicationMemberStatus
+from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Role
 

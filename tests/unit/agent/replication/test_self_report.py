@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from tests.unit.agent.fakes import PlayedWatch, place
-from valkeyctl.agent.member_status import Data, Kind
 from valkeyctl.agent.monitor import Phase, ServerState
 from valkeyctl.agent.replication.member_status import DatasetState, ReplicationMemberStatus, ReplicationStatusReporter
+from valkeyctl.dataplane.candidates import Data, Kind
 
 INFO = (
     "loading:0\r\nrun_id:r\r\nvalkey_version:9.1.0\r\nmaster_replid:abc\r\nmaster_replid2:0\r\nsecond_repl_offset:-1\r\n"

@@ -9,7 +9,6 @@ from typing import Protocol
 
 from valkeyctl.agent.client import Link, MalformedReply, fields_of
 from valkeyctl.agent.env import Log
-from valkeyctl.agent.failover.candidates import LOGS, ReplicaOffsets
 from valkeyctl.agent.failover.lease import rules
 from valkeyctl.agent.failover.lease.fencing import ALONE, NOBODY, Clock, Fence, LocalServer, PersistentState
 from valkeyctl.agent.failover.lease.lease_client import Job, LeaseClient
@@ -35,10 +34,10 @@ from valkeyctl.agent.failover.lease.state import (
     facts_of,
     view_of,
 )
-from valkeyctl.agent.member_status import Data, Kind
-from valkeyctl.agent.monitor import Phase, ServerState
+from valkeyctl.agent.monitor import Phase, ReplicaOffsets, ServerState
 from valkeyctl.agent.peers import RecentStatusCache
 from valkeyctl.agent.replication.member_status import of_dataset
+from valkeyctl.dataplane.candidates import AOF_KINDS, Data, Kind
 from valkeyctl.dataplane.cluster.parse import SAY_HOW_FAR
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.election import MOST_LAG_BYTES
@@ -306,7 +305,7 @@ class LeaseController:
             writable_s=left_s,
             in_touch=self.clerk.in_touch,
             disk_works=state.serving and not self._disk_trouble(state),
-            logged_at=(loaded.written_at or 0.0) if loaded.kind in LOGS else 0.0,
+            logged_at=(loaded.written_at or 0.0) if loaded.kind in AOF_KINDS else 0.0,
             full_log=loaded.kind is Kind.FULL_LOG,
             stream=stream,
             due=due,

@@ -16,6 +16,7 @@ from valkeyctl.agent.client import Command, ErrorReply, Link, MalformedReply, fi
 from valkeyctl.agent.config.files import replace_file
 from valkeyctl.agent.failover.lease.state import ENOUGH_S, SOFT_S
 from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.replication.model import failover_to, switchover_result
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The fence: a file with the deadline until which this Pod's server may accept writes. watchdog.sh enforces it.
@@ -239,15 +240,14 @@ class LocalServer:
             if link is None:
                 return False
             timeout_ms = max(1, int(within_s * 1000))
-            reply = link.ask(("FAILOVER", "TO", listed.host, listed.port, "TIMEOUT", timeout_ms))[0]
+            reply = link.ask(failover_to(listed, timeout_ms))[0]
             if isinstance(reply, ErrorReply):
                 return False
             deadline = self._now() + within_s + 1.0
             while self._now() < deadline:
                 hurry()
-                info = fields_of(link.ask(ROLE)[0])
-                if info.get("master_failover_state") == "no-failover":
-                    return info.get("role") == "slave"
+                if (switched := switchover_result(fields_of(link.ask(ROLE)[0]))) is not None:
+                    return switched
                 self._sleep(HURRY_EVERY_S)
         # The outcome is unknown, so the Lease must stay with the target. The fence stops this server in either case.
         return True

@@ -31,6 +31,10 @@ from valkeyctl.agent.failover.lease.state import (
     address_of,
     choose,
 )
+from valkeyctl.dataplane.candidates import (
+    Candidate,
+    best_first,
+)
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.primary_lease import HolderIdentity, PrimaryLease
@@ -185,13 +189,15 @@ def _needs_disk_switchover(s: LeaseState) -> bool:
 def _switchover_targets(
     s: LeaseState, spec: ReplicationSpec, words: Mapping[Member, LeasePeerStatus], wanted: Member | None
 ) -> list[LeasePeerStatus]:
-    """Return the possible switchover targets: working disks first, then the requested member, then by ordinal."""
+    """Return the possible switchover targets, best first. `wanted` is the requested member."""
     ready = [
         status
-        for member, status in sorted(words.items())
+        for member, status in words.items()
         if member in s.in_sync and member in spec.members and status.in_touch and status.is_settled_replica
     ]
-    return sorted(ready, key=lambda status: (not status.disk_works, status.member != wanted))
+    return best_first(
+        ready, lambda status: Candidate(status.member, disk_ok=status.disk_works, requested=status.member == wanted)
+    )
 
 
 def _continue_switchover(s: LeaseState, heir: HolderIdentity) -> Action:

@@ -16,10 +16,10 @@ from valkeyctl.agent.failover.lease.controller import LOOK_S, LeaseController, S
 from valkeyctl.agent.failover.lease.fencing import Fence, PersistentState, boot_time
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient, Place
 from valkeyctl.agent.failover.lease.state import EndpointOf, LeasePeerStatus, Timing, decode
-from valkeyctl.agent.member_status import Data
 from valkeyctl.agent.monitor import Phase, ServerState
 from valkeyctl.agent.peers import NotOurs, PeerApi, Peers, secure
 from valkeyctl.agent.replication.member_status import ReplicationMemberStatus
+from valkeyctl.dataplane.candidates import Data
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.primary_lease import HolderIdentity

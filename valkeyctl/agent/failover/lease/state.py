@@ -117,7 +117,7 @@ class LeasePeerStatus:
             loaded no AOF or if `kept` is true.
         full_log: Whether that AOF contains every acknowledged write (`appendfsync always`).
         stream: The replication ID from when the server was last a primary; "" if unknown.
-        due: The offset in `stream` that a replica without lag must have reached (`candidates.ReplicaOffsets`); 0 if
+        due: The offset in `stream` that a replica without lag must have reached (`monitor.ReplicaOffsets`); 0 if
             unknown.
         holder: The Lease holder as the sender last read it.
         asks: In a request, the seconds for which the receiver should promise not to take over (failsafe mode).

@@ -16,8 +16,8 @@ from valkeyctl.agent.client import Command, Reply
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, boot_time
 from valkeyctl.agent.failover.lease.runner import LeaseFailover
-from valkeyctl.agent.member_status import Data
 from valkeyctl.agent.monitor import Phase
+from valkeyctl.dataplane.candidates import Data
 from valkeyctl.dataplane.model import Endpoint
 
 BUSY_S = 2.0

@@ -25,9 +25,9 @@ from valkeyctl.agent.failover.lease.controller import LeaseController
 from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, Fence, PersistentState
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient, Place
 from valkeyctl.agent.failover.lease.state import LeasePeerStatus, Timing, decode
-from valkeyctl.agent.member_status import Data, Kind
 from valkeyctl.agent.monitor import Phase, ServerState
 from valkeyctl.agent.replication.member_status import DatasetState
+from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.info import disk_trouble
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.replication.model import ReplicationSpec

@@ -1,0 +1,289 @@
+"""The ranking of candidates for the primary role, for every topology. Pure.
+
+Callers decide which members are eligible; this module decides which of them is best. There are two orderings:
+
+- `best_first` orders running servers whose offsets are comparable, for a failover or a switchover.
+- `CandidateRanking` orders the data of members whose servers may be stopped, by what they would load from disk.
+
+Both are deterministic, so agents that have the same information choose the same candidate without coordination.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import Protocol, TypeAlias, TypeVar
+
+from valkeyctl.dataplane.model import Member
+
+_Node = TypeVar("_Node")
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Running servers.
+
+IN_FLIGHT_BYTES = 1 << 16
+"""The granularity of replication lag in a switchover. Servers are not all queried at the same instant, so smaller
+differences are noise, and would make the choice flap between passes."""
+
+
+@dataclass(frozen=True)
+class Candidate:
+    """The properties of a running server that decide its rank. A caller leaves out those that it does not know.
+
+    Attributes:
+        member: The server's member, or None if only its address is known.
+        offset: The replication offset in bytes.
+        disk_ok: The server's last write to disk succeeded.
+        requested: A switchover to this member was requested. Never set it for a failover, where it would lose writes.
+        was_linked: The server is a replica whose link has been up since it started.
+        desired: The member is in the spec, so no scale-in is about to remove it.
+        preferred: The spec names this member as the primary. Unlike `requested`, this only breaks ties.
+        is_primary: The server reports the primary role.
+        was_primary: The member is the last known primary.
+        replicas: The number of members that replicate this server.
+        keys: The number of keys.
+    """
+
+    member: Member | None
+    offset: int = 0
+    disk_ok: bool = True
+    requested: bool = False
+    was_linked: bool = False
+    desired: bool = True
+    preferred: bool = False
+    is_primary: bool = False
+    was_primary: bool = False
+    replicas: int = 0
+    keys: int = 0
+
+
+def _rank(candidate: Candidate) -> tuple[int, ...]:
+    """Return the sort key of a running server. Greater is better."""
+    return (
+        # A switchover waits for its target to catch up, so these two can outrank the offset without losing writes.
+        candidate.disk_ok,
+        candidate.requested,
+        candidate.offset,
+        # The rest breaks ties between servers with the same data.
+        candidate.was_linked,
+        candidate.desired,
+        candidate.preferred,
+        candidate.was_primary,
+        candidate.replicas,
+        candidate.keys,
+        _lowest_ordinal(candidate),
+    )
+
+
+def _lowest_ordinal(candidate: Candidate) -> int:
+    return -candidate.member.ordinal if candidate.member else 0
+
+
+def best_first(nodes: Iterable[_Node], describe: Callable[[_Node], Candidate]) -> list[_Node]:
+    """Sort running servers from the best candidate to the worst. Equal candidates keep their order."""
+    return sorted(nodes, key=lambda node: _rank(describe(node)), reverse=True)
+
+
+def failover_target(nodes: Iterable[_Node], describe: Callable[[_Node], Candidate]) -> _Node:
+    """Return the best server to promote when the primary is gone. `nodes` must not be empty."""
+    return best_first(nodes, describe)[0]
+
+
+def switchover_target(
+    replicas: Iterable[_Node], describe: Callable[[_Node], Candidate], *, primary_offset: int
+) -> _Node | None:
+    """Return the best replica to switch over to, or None. Lag is compared in units of `IN_FLIGHT_BYTES`."""
+
+    def with_rounded_lag(replica: _Node) -> Candidate:
+        candidate = describe(replica)
+        lag = max(0, primary_offset - candidate.offset)
+        return replace(candidate, offset=primary_offset - lag // IN_FLIGHT_BYTES * IN_FLIGHT_BYTES)
+
+    return next(iter(best_first(replicas, with_rounded_lag)), None)
+
+
+def least_data_loss(nodes: Iterable[_Node], describe: Callable[[_Node], Candidate]) -> _Node:
+    """Return the server with the most keys. Use it if offsets are not comparable and the user accepts data loss."""
+    return max(best_first(nodes, describe), key=lambda node: describe(node).keys)
+
+
+def initial_primary(nodes: Iterable[_Node], describe: Callable[[_Node], Candidate]) -> _Node:
+    """Return the first primary among empty servers.
+
+    A server that already has replicas outranks the preferred one, so that an interrupted bootstrap resumes.
+    """
+
+    def rank(node: _Node) -> tuple[int, ...]:
+        candidate = describe(node)
+        return (
+            candidate.desired,
+            candidate.replicas > 0,
+            candidate.preferred,
+            candidate.is_primary,
+            candidate.was_primary,
+            _lowest_ordinal(candidate),
+        )
+
+    return max(nodes, key=rank)
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Members whose servers may be stopped.
+
+
+class Kind(StrEnum):
+    """The source of a member's dataset, ordered from the least to the most that is known about it."""
+
+    UNKNOWN = "unknown"
+    """The memory of a server that has not responded or was not polled yet. It may hold the newest data."""
+
+    NOTHING = "nothing"
+    """No data to load, or a replica that never completed a full sync."""
+    SNAPSHOT = "snapshot"
+    """An RDB file. Writes after the save are lost."""
+    LOG = "log"
+    """An AOF. It may lack up to two seconds of acknowledged writes, which the server buffers during an fsync."""
+    FULL_LOG = "full log"
+    """An AOF written with `appendfsync always`, which has every acknowledged write."""
+    LIVE = "live"
+    """The memory of a server that is a primary, or has synced with one since it started."""
+
+
+@dataclass(frozen=True)
+class Data:
+    """The dataset that a member has, or would load if its server started now.
+
+    Attributes:
+        kind: The source of the data.
+        replication_id: The replication stream, or "" if unknown.
+        offset: The position in that stream in bytes, or None if unknown. An AOF records no offset. For a primary's AOF,
+            this is the offset that in-sync replicas had reached when the server exited, if the agent saw it run.
+        written_at: The file's modification time, in Unix seconds on the member's machine. None for data in memory.
+    """
+
+    kind: Kind = Kind.NOTHING
+    replication_id: str = ""
+    offset: int | None = None
+    written_at: float | None = None
+
+
+AOF_KINDS = frozenset({Kind.LOG, Kind.FULL_LOG})
+
+DataRank: TypeAlias = tuple[int, float]
+"""A sort key for data: (tier, offset or modification time). Greater is newer.
+
+Two keys are comparable only if the same `CandidateRanking` produced them.
+"""
+
+NO_DATA_RANK: DataRank = (0, 0.0)
+_STALE_AOF, _OTHER_STREAM, _RECENT_AOF, _CURRENT_STREAM, _COMPLETE = range(1, 6)
+
+CLOCK_SKEW_S = 1.0
+"""Seconds by which one member's file must be more recent than another's to count as newer.
+
+This covers the clock skew between two machines plus the replication delay.
+"""
+
+
+class RankedMember(Protocol):
+    """The part of a member's status that the ranking uses. `MemberStatus` implements it."""
+
+    @property
+    def member(self) -> Member:
+        """Return the member that the status describes."""
+        ...
+
+    @property
+    def data(self) -> Data:
+        """Return the data that the member has, or would load if its server started now."""
+        ...
+
+    @property
+    def synced(self) -> bool | None:
+        """Return whether the replica was in sync when its primary was last reachable; None if unknown."""
+        ...
+
+
+class CandidateRanking:
+    """The ranking of the data of a primary and its replicas, which are given as `members`.
+
+    From newest to oldest:
+
+    1. A primary's live data, its `appendfsync always` AOF, or its data of unknown kind.
+    2. Live data or an RDB from the primary's last run, that is, with the replication ID of an in-sync replica. The
+       higher offset wins. A replica's data of unknown kind ranks at the top of this tier.
+    3. The AOF of the primary or of a replica that was in sync. An AOF has no offset, so the later modification time
+       wins. It ranks below an in-sync replica because it can lack the last two seconds of writes.
+    4. Live data or an RDB with another replication ID. The higher offset wins here too, because offsets continue across
+       IDs when a replica is promoted or a primary loads an RDB.
+    5. The AOF of any other replica.
+
+    `is_ahead` makes exceptions. In particular, a replica that lagged while its link was up is not ahead of the
+    primary's AOF, which contains the writes that were still waiting to be sent.
+    """
+
+    def __init__(self, members: Iterable[RankedMember]) -> None:
+        self._streams = {
+            status.data.replication_id for status in members if status.synced and status.data.kind is Kind.LIVE
+        }
+
+    def is_ahead(self, replica: RankedMember, primary: RankedMember) -> bool:
+        """Return whether `replica` has newer data than `primary` would load if it started now."""
+        kinds = (replica.data.kind, primary.data.kind)
+        if kinds[0] in AOF_KINDS and kinds[1] is Kind.SNAPSHOT:
+            # This occurs only while the instance changes between RDB and AOF persistence.
+            return _is_later(replica, primary)
+        if kinds == (Kind.SNAPSHOT, Kind.SNAPSHOT) and primary.data.offset is None and _is_later(primary, replica):
+            # The primary saved this RDB after its promotion, with no replica attached, while this replica was down.
+            return False
+        if kinds == (Kind.LIVE, Kind.LOG) and _fell_behind(replica.data, primary.data):
+            return False
+        return self.replica(replica) > self.primary(primary)
+
+    def position(self, replica: RankedMember) -> tuple[float, ...]:
+        """Return a replica's place in the failover order. Lower goes first: newest data, then lowest ordinal."""
+        tier, recency = self.replica(replica)
+        return (-tier, -recency, replica.member.shard, replica.member.ordinal)
+
+    def primary(self, status: RankedMember) -> DataRank:
+        """Return the sort key of a primary's data."""
+        data = status.data
+        match data.kind:
+            case Kind.NOTHING:
+                return NO_DATA_RANK
+            case Kind.SNAPSHOT:
+                return self._at_offset(data)
+            case Kind.LOG:
+                return (_RECENT_AOF, (data.written_at or 0.0) + CLOCK_SKEW_S)
+            case Kind.FULL_LOG | Kind.LIVE | Kind.UNKNOWN:
+                return (_COMPLETE, 0.0)
+
+    def replica(self, status: RankedMember) -> DataRank:
+        """Return the sort key of a replica's data."""
+        data = status.data
+        match data.kind:
+            case Kind.NOTHING:
+                return NO_DATA_RANK
+            case Kind.UNKNOWN:
+                # Unknown data may be the newest, so give it the highest rank that a replica can have.
+                return (_CURRENT_STREAM, float("inf"))
+            case Kind.SNAPSHOT | Kind.LIVE:
+                return self._at_offset(data)
+            case Kind.LOG | Kind.FULL_LOG:
+                return (_RECENT_AOF if status.synced else _STALE_AOF, data.written_at or 0.0)
+
+    def _at_offset(self, data: Data) -> DataRank:
+        # An RDB has no offset if no replica attached to its server since that started or was promoted.
+        offset = float(-1 if data.offset is None else data.offset)
+        return (_CURRENT_STREAM if data.replication_id in self._streams else _OTHER_STREAM, offset)
+
+
+def _fell_behind(replica: Data, aof: Data) -> bool:
+    """Return whether a live replica is behind the offset that the primary's AOF is known to contain."""
+    return replica.replication_id == aof.replication_id and (replica.offset or 0) < (aof.offset or 0)
+
+
+def _is_later(one: RankedMember, other: RankedMember) -> bool:
+    """Return whether the file of `one` was modified after that of `other`, allowing for clock skew."""
+    return (one.data.written_at or 0.0) > (other.data.written_at or 0.0) + CLOCK_SKEW_S
