@@ -21,10 +21,17 @@ _PROBE_TIMEOUT_S = 15
 
 @dataclass(frozen=True)
 class Problem:
-    """A failed health check. `component` is a machine name or "API server"."""
+    """A failed health check.
+
+    Attributes:
+        message: The description, for display only.
+        component: A machine name, or "API server".
+        service_unreachable: Whether the node cannot reach a Service, which points to its kube-proxy.
+    """
 
     message: str
     component: str
+    service_unreachable: bool = False
 
     def __str__(self) -> str:
         return f"{self.component}: {self.message}"
@@ -146,8 +153,7 @@ def _kubelet_check(node: Node, api: Api) -> Callable[[], list[Problem]]:
 def _dns_check(machine: Machine) -> Callable[[], list[Problem]]:
     """Return a check that resolves a name from the node through the DNS Service.
 
-    This exercises kube-proxy, the routes and CoreDNS. KubeProxyWatchdog recognizes a failure of this check by the
-    Service address in the message.
+    This exercises kube-proxy, the routes and CoreDNS.
     """
 
     def run() -> list[Problem]:
@@ -160,11 +166,11 @@ def _dns_check(machine: Machine) -> Callable[[], list[Problem]]:
             result = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=_PROBE_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             # The node is slow or just went down. Report a problem so that the caller keeps waiting.
-            return [Problem(f"cannot resolve {name} via {DNS_SERVICE} within {_PROBE_TIMEOUT_S} s", machine.name)]
-        if result.stdout.strip() == str(API_SERVICE):
-            return []
-        return [
-            Problem(f"cannot resolve {name} via {DNS_SERVICE}: {(result.stdout + result.stderr).strip()}", machine.name)
-        ]
+            cause = f"no reply within {_PROBE_TIMEOUT_S} s"
+        else:
+            if result.stdout.strip() == str(API_SERVICE):
+                return []
+            cause = (result.stdout + result.stderr).strip()
+        return [Problem(f"cannot resolve {name} via {DNS_SERVICE}: {cause}", machine.name, service_unreachable=True)]
 
     return run

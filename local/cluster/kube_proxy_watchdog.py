@@ -9,7 +9,6 @@ import time
 
 from .cluster import Cluster
 from .health import Problem
-from .layout import DNS_SERVICE
 
 RESTART_AFTER_S = 10.0
 _PROXY = "kube-proxy"
@@ -24,7 +23,7 @@ class KubeProxyWatchdog:
 
     def __call__(self, problems: list[Problem]) -> None:
         """Restart kube-proxy on nodes where DNS has failed for over `RESTART_AFTER_S`, and reset their timer."""
-        failing = {problem.component for problem in problems if str(DNS_SERVICE) in problem.message}
+        failing = {problem.component for problem in problems if problem.service_unreachable}
         now = time.monotonic()
         self._failing_since = {name: self._failing_since.get(name, now) for name in failing}
         for name, since in self._failing_since.items():

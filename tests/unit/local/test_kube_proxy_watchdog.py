@@ -8,9 +8,6 @@ import pytest
 from local.cluster import kube_proxy_watchdog
 from local.cluster.cluster import Cluster
 from local.cluster.health import Problem
-from local.cluster.layout import DNS_SERVICE
-
-DNS_FAILURE = f"cannot resolve kubernetes.default.svc.cluster.local via {DNS_SERVICE}: timed out"
 
 
 class FakeMachine:
@@ -35,7 +32,8 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
 def test_kube_proxy_is_restarted_repeatedly_while_dns_keeps_failing(clock: SimpleNamespace) -> None:
     machines = [FakeMachine(f"node{number}") for number in (1, 2, 3)]
     watchdog = kube_proxy_watchdog.KubeProxyWatchdog(cast("Cluster", cast("Any", SimpleNamespace(machines=machines))))
-    problems = [Problem(DNS_FAILURE, "node2"), Problem(DNS_FAILURE, "node3"), Problem("kubelet is stopped", "node1")]
+    problems = [Problem("DNS timed out", node, service_unreachable=True) for node in ("node2", "node3")]
+    problems.append(Problem("kubelet is stopped", "node1"))
     watchdog(problems)
     clock.s = 5.0
     watchdog(problems[1:])  # node2 recovered without a restart.
