@@ -1,4 +1,4 @@
-"""Docker archives: what `ctr images import` and `docker load` read. Written here, and read for their names."""
+"""Docker image archives, the format that `ctr images import` and `docker load` read."""
 
 import hashlib
 import io
@@ -16,7 +16,7 @@ _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 
 
 def image_config(config: Config, digest: str) -> dict[str, Any]:
-    """The image's configuration (OCI image specification) for one layer with this digest."""
+    """Return the OCI image configuration of an image whose only layer has this SHA-256 digest."""
     created = datetime.fromtimestamp(layer.epoch(), UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     run: dict[str, Any] = {"Env": list(config.environment)}
     if config.entrypoint:
@@ -42,28 +42,28 @@ def image_config(config: Config, digest: str) -> dict[str, Any]:
 
 
 def write(target: Path, refs: tuple[str, ...], config: Config, layer_file: Path, digest: str) -> None:
-    """Write an archive of one image with one layer, under all these names."""
-    described = json.dumps(image_config(config, digest), sort_keys=True).encode()
-    config_name = f"{hashlib.sha256(described).hexdigest()}.json"
+    """Write the archive of a single-layer image that is tagged with all `refs`."""
+    config_json = json.dumps(image_config(config, digest), sort_keys=True).encode()
+    config_name = f"{hashlib.sha256(config_json).hexdigest()}.json"
     layer_name = f"{digest}/layer.tar"
     manifest = [{"Config": config_name, "RepoTags": list(refs), "Layers": [layer_name]}]
     with tarfile.open(target, "w", format=tarfile.GNU_FORMAT) as tar:
-        # The names come first, so that reading them takes no look at the rest.
+        # The manifest comes first, so that `refs` does not have to read the layer.
         _add(tar, "manifest.json", json.dumps(manifest).encode())
-        _add(tar, config_name, described)
+        _add(tar, config_name, config_json)
         entry = _entry(layer_name, layer_file.stat().st_size)
         with layer_file.open("rb") as content:
             tar.addfile(entry, content)
 
 
 def refs(archive: Path) -> tuple[str, ...]:
-    """The names in an archive, whoever wrote it. Raises ValueError if it isn't one."""
+    """Return the image references in a Docker archive. Raises ValueError if it has no manifest."""
     with tarfile.open(archive) as tar:
         for member in tar:
             if member.name == "manifest.json" and (content := tar.extractfile(member)):
                 images: list[dict[str, Any]] = json.load(content)
                 return tuple(str(name) for image in images for name in image["RepoTags"] or ())
-    raise ValueError(f"{archive} is no docker archive: it has no manifest.json")
+    raise ValueError(f"{archive} is not a Docker archive: it has no manifest.json")
 
 
 def _add(tar: tarfile.TarFile, name: str, content: bytes) -> None:

@@ -1,4 +1,4 @@
-"""One layer of an image from a folder: the same bytes for the same content, without what no container reads."""
+"""A reproducible image layer from a directory, without the files that containers do not need."""
 
 import hashlib
 import io
@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-# Documentation, translations, caches, and the init system's files. Licences stay.
-_LEFT_OUT = (
+# Documentation, translations, caches, and the init system's files. Licenses are kept.
+_EXCLUDED = (
     "boot",
     "etc/init.d",
     "usr/lib/systemd",
@@ -27,19 +27,19 @@ _LEFT_OUT = (
     "var/log",
 )
 _DOCUMENTATION = "usr/share/doc/"
-# Conversions between character sets, 8 MB of them; Python brings its own.
+# glibc's character set converters take 8 MB, and Python has its own codecs.
 _CONVERSIONS = "/gconv/"
 
 
 def epoch() -> int:
-    """The one time of all files: $SOURCE_DATE_EPOCH, or the beginning of 2026."""
+    """Return the modification time of all files, in Unix seconds: $SOURCE_DATE_EPOCH, or 2026-01-01."""
     given = os.environ.get("SOURCE_DATE_EPOCH", "")
     return int(given) if given.isdigit() else 1767225600
 
 
 def wanted(path: str) -> bool:
-    """Whether a path (relative, with slashes) belongs into a layer."""
-    if any(path == left_out or path.startswith(f"{left_out}/") for left_out in _LEFT_OUT):
+    """Return whether the layer includes this relative POSIX path."""
+    if any(path == excluded or path.startswith(f"{excluded}/") for excluded in _EXCLUDED):
         return False
     if path.startswith(_DOCUMENTATION):
         return "/" not in path.removeprefix(_DOCUMENTATION) or path.endswith("/copyright")
@@ -47,9 +47,9 @@ def wanted(path: str) -> bool:
 
 
 def write(root: Path, target: Path) -> str:
-    """Write the layer as a tar file; its digest, in hexadecimal digits."""
+    """Write the layer as a tar file and return its SHA-256 digest in hexadecimal."""
     with target.open("wb") as file:
-        hashed = _Hashed(file)
+        hashed = _HashingWriter(file)
         with tarfile.open(fileobj=hashed, mode="w|", format=tarfile.GNU_FORMAT, bufsize=1 << 20) as tar:
             _fill(tar, root)
         return hashed.digest.hexdigest()
@@ -60,12 +60,12 @@ def _fill(tar: tarfile.TarFile, root: Path) -> None:
     for path in _walk(root):
         name = path.relative_to(root).as_posix()
         info = tar.gettarinfo(path, arcname=name)
-        _normalise(info)
+        _normalize(info)
         status = path.lstat()
         if stat.S_ISREG(status.st_mode) and status.st_nlink > 1 and status.st_ino in seen:
             info.type, info.linkname, info.size = tarfile.LNKTYPE, seen[status.st_ino], 0
         elif stat.S_ISREG(status.st_mode):
-            # gettarinfo takes note of inodes itself, by an order of its own; this order is the sorted one.
+            # Override gettarinfo's own hard link detection: the first path in sorted order holds the content.
             info.type, info.linkname, info.size = tarfile.REGTYPE, "", status.st_size
             seen[status.st_ino] = name
         if info.isreg():
@@ -76,7 +76,7 @@ def _fill(tar: tarfile.TarFile, root: Path) -> None:
 
 
 def _walk(root: Path, folder: Path | None = None) -> Iterator[Path]:
-    """All that belongs into the layer, folders before what is in them, by name. Devices are the runtime's to make."""
+    """Yield the included paths in sorted order, parents first. The container runtime creates device nodes."""
     for entry in sorted((folder or root).iterdir()):
         mode = entry.lstat().st_mode
         plain = stat.S_ISREG(mode) or stat.S_ISDIR(mode) or stat.S_ISLNK(mode)
@@ -87,14 +87,14 @@ def _walk(root: Path, folder: Path | None = None) -> Iterator[Path]:
             yield from _walk(root, entry)
 
 
-def _normalise(info: tarfile.TarInfo) -> None:
+def _normalize(info: tarfile.TarInfo) -> None:
     info.mtime = epoch()
     info.uname = info.gname = ""
-    # No program in these images has a reason to gain rights.
+    # No program in these images needs setuid or setgid.
     info.mode &= ~(stat.S_ISUID | stat.S_ISGID)
 
 
-class _Hashed(io.RawIOBase):
+class _HashingWriter(io.RawIOBase):
     """A file that is hashed as it is written."""
 
     def __init__(self, file: BinaryIO) -> None:

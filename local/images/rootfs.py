@@ -1,4 +1,4 @@
-"""The root filesystem of an image, laid out in a folder."""
+"""Construction of an image's root filesystem in a directory."""
 
 import os
 import shutil
@@ -12,14 +12,15 @@ from ..paths import cache_dir
 from .recipes import Debian, File, Recipe, version_in
 
 _TIMEOUT_S = 600
-_ASK_TIMEOUT_S = 30
-# The main archive, not the ones beside it that only amend a release.
-_AMENDING = ("-security", "-updates", "-backports", "-proposed-updates")
+_VERSION_TIMEOUT_S = 30
+# Suites that only supplement a Debian release.
+_SUPPLEMENTARY_SUITES = ("-security", "-updates", "-backports", "-proposed-updates")
 
 
 def unpack(source: Debian, target: Path, *, log_name: str) -> None:
-    """Unpack packages and all that they depend on, without running any of their scripts: what comes out depends on
-    the packages alone. Raises BuildError with the end of the log.
+    """Extract Debian packages and their dependencies into `target`.
+
+    Maintainer scripts do not run, so the result is reproducible. Raises BuildError with the end of the log.
     """
     log = cache_dir() / "logs" / f"image-{log_name}.log"
     log.parent.mkdir(parents=True, exist_ok=True)
@@ -29,7 +30,7 @@ def unpack(source: Debian, target: Path, *, log_name: str) -> None:
         "--variant=extract",
         "--format=directory",
         f"--include={','.join(source.packages)}",
-        # A mirror may be older than what its files say is allowed; their signatures still hold.
+        # Accept a mirror that is past its Valid-Until date. Signatures are still verified.
         '--aptopt=Acquire::Check-Valid-Until "false"',
         '--aptopt=Acquire::Languages "none"',
         source.suite,
@@ -56,41 +57,43 @@ def unpack(source: Debian, target: Path, *, log_name: str) -> None:
 
 
 def compile_modules(folder: str, root: Path, *, log_name: str) -> None:
-    """Have the image's own Python compile its modules; the same bytes each time. Raises BuildError."""
+    """Compile the modules in `folder` reproducibly with the image's Python. Raises BuildError."""
     try:
         command = ("python3", "-m", "compileall", "-q", "--invalidation-mode", "unchecked-hash", folder)
-        _inside(root, command, timeout_s=_TIMEOUT_S)
+        _run_in_image(root, command, timeout_s=_TIMEOUT_S)
     except (OSError, subprocess.SubprocessError) as error:
-        said = str(getattr(error, "stdout", "") or "")[-500:]
-        raise BuildError(f"image {log_name}: its Python didn't compile its modules: {error} {said}") from error
+        output = str(getattr(error, "stdout", "") or "")[-500:]
+        raise BuildError(f"image {log_name}: compileall failed: {error} {output}") from error
 
 
 def mirror() -> str:
-    """The archive of packages that this machine itself uses. Raises BuildError where it uses none of Debian's."""
+    """Return the URL of the host's APT mirror. Raises BuildError if there is none."""
     if shutil.which("apt-get") is None:
-        raise BuildError("images are built from Debian's packages, and this machine has no apt-get; use a registry")
+        raise BuildError(
+            "cannot build images: apt-get is not installed; use a Debian host or allow access to a registry"
+        )
     command = ["apt-get", "indextargets", "--format", "$(REPO_URI) $(RELEASE) $(ORIGIN)"]
-    told = subprocess.run(command, check=True, capture_output=True, text=True, timeout=60).stdout
-    if not told.strip():  # Without its lists, which images of containers lack, apt knows its sources but no origins.
+    targets = subprocess.run(command, check=True, capture_output=True, text=True, timeout=60).stdout
+    if not targets.strip():  # Container images often have no package lists, and APT then knows no origins.
         command = ["apt-get", "indextargets", "--no-release-info", "--format", "$(REPO_URI) $(RELEASE)"]
-        told = subprocess.run(command, check=True, capture_output=True, text=True, timeout=60).stdout
-    return main_archive(told)
+        targets = subprocess.run(command, check=True, capture_output=True, text=True, timeout=60).stdout
+    return main_archive(targets)
 
 
 def main_archive(targets: str) -> str:
-    """Of lines `<address> <release> <origin>`, the first address of a release itself: Debian's, where one is."""
+    """Return the first main-suite URL in lines of `<URL> <release> <origin>`, preferring the origin Debian."""
     found: list[tuple[bool, str]] = []
     for line in targets.splitlines():
         address, release, origin = [*line.split(maxsplit=2), "", "", ""][:3]
-        if release and not release.endswith(_AMENDING):
+        if release and not release.endswith(_SUPPLEMENTARY_SUITES):
             found.append((origin.strip() != "Debian", address))
     if not found:
-        raise BuildError("this machine's apt knows no archive of Debian's (see /etc/apt/sources.list.d)")
+        raise BuildError("cannot build images: APT has no Debian mirror; add one to /etc/apt/sources.list.d")
     return min(found, key=lambda one: one[0])[1]
 
 
 def add(files: tuple[File, ...], root: Path) -> None:
-    """Write what no package brings. What is there is replaced."""
+    """Write additional files, directories and symbolic links below `root`, replacing existing files."""
     for file in files:
         path = root / file.path
         _make_folder(path.parent, root)
@@ -107,7 +110,7 @@ def add(files: tuple[File, ...], root: Path) -> None:
 
 
 def _make_folder(folder: Path, root: Path) -> None:
-    """A folder that everybody may enter, whatever the umask of this process."""
+    """Create a directory and its parents with mode 0755, regardless of the umask."""
     if folder == root or folder.exists():
         return
     _make_folder(folder.parent, root)
@@ -116,17 +119,15 @@ def _make_folder(folder: Path, root: Path) -> None:
 
 
 def version(recipe: Recipe, root: Path) -> str:
-    """What the program in the image says of itself. Raises BuildError if it doesn't run, or doesn't tell."""
+    """Return the version that the image's program prints. Raises BuildError if it fails or prints none."""
     try:
-        return version_in(_inside(root, recipe.ask_version, timeout_s=_ASK_TIMEOUT_S))
+        return version_in(_run_in_image(root, recipe.ask_version, timeout_s=_VERSION_TIMEOUT_S))
     except (OSError, subprocess.SubprocessError, ValueError) as error:
-        raise BuildError(
-            f"image {recipe.name}: {' '.join(recipe.ask_version)} didn't tell a version: {error}"
-        ) from error
+        raise BuildError(f"image {recipe.name}: {' '.join(recipe.ask_version)} printed no version: {error}") from error
 
 
-def _inside(root: Path, command: tuple[str, ...], *, timeout_s: float) -> str:
-    """What a program of the image says. Raises OSError and SubprocessError."""
+def _run_in_image(root: Path, command: tuple[str, ...], *, timeout_s: float) -> str:
+    """Run a command in a chroot of the image and return its output. Raises OSError and SubprocessError."""
     return subprocess.run(
         ["chroot", root, *command],
         check=True,

@@ -69,7 +69,7 @@ def test_main_debian_archive_is_chosen_as_the_mirror() -> None:
     # apt lists sources in file name order, so a third-party source such as adoptium.list can precede debian.sources.
     others = "https://packages.example/java bookworm Some One\nhttp://mirror.example/debian/ bookworm Debian\n"
     assert rootfs.main_archive(others) == "http://mirror.example/debian/"
-    with pytest.raises(BuildError, match="knows no archive"):
+    with pytest.raises(BuildError, match="no Debian mirror"):
         rootfs.main_archive("http://mirror.example/debian-security/ bookworm-security\n")
 
 
@@ -201,7 +201,7 @@ def test_archive_contains_its_tags_config_and_layer(root: Path, tmp_path: Path) 
 def test_tar_without_a_manifest_is_rejected(tmp_path: Path) -> None:
     with tarfile.open(tmp_path / "empty.tar", "w"):
         pass
-    with pytest.raises(ValueError, match="no docker archive"):
+    with pytest.raises(ValueError, match="not a Docker archive"):
         archive.refs(tmp_path / "empty.tar")
 
 
