@@ -1,7 +1,6 @@
-// Command coredns is the cluster's DNS server, with the plugins that the configuration of a cluster names.
+// Command coredns is CoreDNS with only the plugins that a Kubernetes cluster needs.
 //
-// The whole of CoreDNS has plugins for the services of several clouds too, and takes three times as long to build. The
-// order in which the plugins act is CoreDNS's own, whichever are here.
+// A full build includes plugins for several clouds and takes three times as long. The plugin order is unchanged.
 package main
 
 import (

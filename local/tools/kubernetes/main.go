@@ -1,8 +1,7 @@
-// Command kubernetes is every Kubernetes process of the local platform in one binary.
+// Command kubernetes is a multi-call binary of all Kubernetes components of the local cluster.
 //
-// The components share almost all of their code, so that one multi-call binary is built in a fraction of the
-// time, and takes a fraction of the space, of six separate ones. The name under which it is called (a symbolic
-// link) or else its first argument selects the component.
+// The components share most of their code, so one binary builds much faster and is much smaller than six. The
+// component is selected by the name of the symbolic link, or by the first argument.
 package main
 
 import (
@@ -48,7 +47,7 @@ func main() {
 			names = append(names, name)
 		}
 		slices.Sort(names)
-		fmt.Fprintf(os.Stderr, "%q is no component; the components are: %s\n", called, strings.Join(names, ", "))
+		fmt.Fprintf(os.Stderr, "%q is not a component; the components are: %s\n", called, strings.Join(names, ", "))
 		os.Exit(2)
 	}
 	if called == "kubectl" {

@@ -1,7 +1,6 @@
-// Command pause is the first process of a Pod: it holds the Pod's namespaces open, and does nothing else.
+// Command pause is the first process of a Pod. It keeps the Pod's namespaces open until SIGTERM or SIGINT.
 //
-// Where the containers of a Pod share one process namespace it is also the parent of whatever lost its own, and has to
-// collect what ended. It stops at the first SIGTERM or SIGINT.
+// If the containers share a process namespace, it also reaps orphaned processes.
 package main
 
 import (
@@ -14,15 +13,15 @@ func main() {
 	signals := make(chan os.Signal, 8)
 	signal.Notify(signals, syscall.SIGTERM, syscall.SIGINT, syscall.SIGCHLD)
 	for {
-		collect() // Also before the first signal: a child may have ended before we listened.
+		reap() // A child may have exited before the handler was installed.
 		if <-signals != syscall.SIGCHLD {
 			return
 		}
 	}
 }
 
-// collect takes note of all children that have ended. One signal may stand for several of them.
-func collect() {
+// reap waits for all children that have exited. One SIGCHLD may cover several.
+func reap() {
 	for {
 		child, err := syscall.Wait4(-1, nil, syscall.WNOHANG, nil)
 		if child <= 0 && err != syscall.EINTR {

@@ -9,18 +9,17 @@ import (
 	"time"
 )
 
-// How long a process may take to end after it was told to, before it is killed.
+// The time between SIGTERM and SIGKILL.
 const gracePeriod = 5 * time.Second
 
-// terminable makes the end of a command's context a polite one: SIGTERM first. The command must have been made with
-// that context. It stays in our process group, so that an engine which kills the group reaches it, too.
+// terminable makes the cancellation of a command's context send SIGTERM before SIGKILL. The command must have been
+// created with that context. It stays in this process group, so the engine can kill the whole group.
 func terminable(command *exec.Cmd) {
 	command.Cancel = func() error { return command.Process.Signal(syscall.SIGTERM) }
 	command.WaitDelay = gracePeriod
 }
 
-// exitCode tells how a command ended: its code where it ran to an end of its own, an error where it couldn't be run or
-// where we ended it.
+// exitCode returns the exit code of a command, or an error if it could not start or was canceled.
 func exitCode(ctx context.Context, err error) (int, error) {
 	if ctx.Err() != nil {
 		return 0, ctx.Err()
@@ -32,7 +31,7 @@ func exitCode(ctx context.Context, err error) (int, error) {
 	if !errors.As(err, &exited) {
 		return 0, err
 	}
-	if exited.ExitCode() < 0 { // By a signal; as a shell would tell it.
+	if exited.ExitCode() < 0 { // Killed by a signal: use the shell's convention.
 		if wait, ok := exited.Sys().(syscall.WaitStatus); ok && wait.Signaled() {
 			return 128 + int(wait.Signal()), nil
 		}

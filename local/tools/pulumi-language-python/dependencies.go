@@ -14,8 +14,8 @@ import (
 	"github.com/pulumi/pulumi/sdk/v3/python/toolchain"
 )
 
-// GetProgramDependencies lists the Python packages of a project for `pulumi about` and the record of every update. It
-// reads what the packages say of themselves: asking pip takes longer than all else that happens before the program runs.
+// GetProgramDependencies lists a project's Python packages for `pulumi about` and the update metadata. It reads the
+// package metadata directly, because running pip would dominate the startup time.
 func (h *host) GetProgramDependencies(
 	call context.Context, request *pulumirpc.GetProgramDependenciesRequest,
 ) (*pulumirpc.GetProgramDependenciesResponse, error) {
@@ -36,8 +36,8 @@ func (h *host) GetProgramDependencies(
 	return &pulumirpc.GetProgramDependenciesResponse{Dependencies: packages}, nil
 }
 
-// GetRequiredPackages lists the plugins that the installed Python packages need, so that the engine can see that it
-// has them before it begins.
+// GetRequiredPackages lists the plugins that the installed Python packages need, so that the engine can install
+// them before the update.
 func (h *host) GetRequiredPackages(
 	call context.Context, request *pulumirpc.GetRequiredPackagesRequest,
 ) (*pulumirpc.GetRequiredPackagesResponse, error) {
@@ -66,8 +66,7 @@ func (h *host) GetRequiredPackages(
 	return response, nil
 }
 
-// sitePackages are the folders where a Python keeps its packages. Those of a virtualenv are known without asking it,
-// which takes longer than everything else here.
+// sitePackages returns the package directories. For a virtualenv it derives them without starting Python.
 func sitePackages(ctx context.Context, python toolchain.Toolchain) ([]string, error) {
 	if environment, err := python.VirtualEnvPath(ctx); err == nil && environment != "" {
 		return filepath.Glob(filepath.Join(environment, "lib", "python*", "site-packages"))
@@ -78,12 +77,12 @@ func sitePackages(ctx context.Context, python toolchain.Toolchain) ([]string, er
 	}
 	output, err := command.Output()
 	if err != nil {
-		return nil, fmt.Errorf("asking Python for its folders: %w", err)
+		return nil, fmt.Errorf("querying the site-packages directories: %w", err)
 	}
 	return strings.Fields(string(output)), nil
 }
 
-// pluginManifest is pulumi-plugin.json, which a Python package of Pulumi carries.
+// pluginManifest is the pulumi-plugin.json file of a Python package.
 type pluginManifest struct {
 	Resource         bool   `json:"resource"`
 	Name             string `json:"name"`
@@ -96,7 +95,7 @@ type pluginManifest struct {
 	} `json:"parameterization"`
 }
 
-// pluginsIn reads the manifests of all packages in one folder, in the order of their names.
+// pluginsIn reads the manifests of all packages in one directory, sorted by name.
 func pluginsIn(site string) ([]*pulumirpc.PackageDependency, error) {
 	manifests, err := filepath.Glob(filepath.Join(site, "*", "pulumi-plugin.json"))
 	if err != nil {
@@ -144,8 +143,8 @@ func dependency(manifest pluginManifest, module, site string) *pulumirpc.Package
 
 var release = regexp.MustCompile(`^\d+\.\d+\.\d+$`)
 
-// installedVersion is the version in the name of a package's folder of metadata (pulumi_random-4.18.0.dist-info), or
-// nothing, which the engine takes for "any", where that is no plain release.
+// installedVersion returns the version in the name of a metadata directory (pulumi_random-4.18.0.dist-info). It
+// returns "", which means any version to the engine, for a prerelease.
 func installedVersion(module, site string) string {
 	folders, err := filepath.Glob(filepath.Join(site, module+"-*.dist-info"))
 	if err != nil || len(folders) != 1 {

@@ -11,7 +11,7 @@ import (
 
 func TestPluginsOfInstalledPackages(t *testing.T) {
 	client, _ := connect(t)
-	info := project(t, "exit 1") // Nobody needs to ask Python for that.
+	info := project(t, "exit 1") // Python must not be started.
 	site := filepath.Join(info.RootDirectory, "venv", "lib", "python3.11", "site-packages")
 	for path, content := range map[string]string{
 		"pulumi_kubernetes/pulumi-plugin.json": `{"resource": true, "name": "kubernetes", "version": "4.25.0"}`,
@@ -49,7 +49,7 @@ func TestPluginsOfInstalledPackages(t *testing.T) {
 	}
 }
 
-func TestInstalledPackagesAreListedWithoutAskingPython(t *testing.T) {
+func TestInstalledPackagesAreListedWithoutRunningPython(t *testing.T) {
 	client, _ := connect(t)
 	info := project(t, "exit 1")
 	site := filepath.Join(info.RootDirectory, "venv", "lib", "python3.11", "site-packages")

@@ -13,14 +13,14 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 )
 
-// host serves the engine. Calls may come in parallel. What isn't here answers that it is unimplemented, which the
-// engine takes for what it is.
+// host implements the LanguageRuntime gRPC service. Calls may be concurrent. Other methods return Unimplemented,
+// which the engine tolerates.
 type host struct {
 	pulumirpc.UnimplementedLanguageRuntimeServer
 
 	executor string
 	engine   atomic.Pointer[string]
-	// alive ends, and with it whatever runs, when the engine cancels, goes away, or we are told to stop.
+	// alive is canceled, which stops all child processes, when the engine cancels or exits, or on a signal.
 	alive context.Context
 	end   context.CancelFunc
 }
@@ -32,7 +32,7 @@ func newHost(ctx context.Context, engine, executor string) *host {
 	return served
 }
 
-// during gives the context of a call that ends with the call, and with the host.
+// during returns a context that is canceled when the call ends or the host stops.
 func (h *host) during(call context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(call)
 	stop := context.AfterFunc(h.alive, cancel)
@@ -74,25 +74,25 @@ func (h *host) About(
 	if err != nil {
 		return nil, err
 	}
-	// Every command asks this. One short run tells both; the SDK's own way starts Python three times, pip among them.
-	const asks = "import platform, sys; print(sys.executable); print(platform.python_version())"
-	command, err := python.Command(ctx, "-c", asks)
+	// Every CLI command calls this. The SDK's implementation starts Python three times; once is enough.
+	const script = "import platform, sys; print(sys.executable); print(platform.python_version())"
+	command, err := python.Command(ctx, "-c", script)
 	if err != nil {
 		return nil, err
 	}
 	output, err := command.Output()
 	if err != nil {
-		return nil, fmt.Errorf("asking Python for its version: %w", err)
+		return nil, fmt.Errorf("querying the Python version: %w", err)
 	}
 	executable, version, _ := strings.Cut(strings.TrimSpace(string(output)), "\n")
 	return &pulumirpc.AboutResponse{Executable: executable, Version: version}, nil
 }
 
-// refuseDebugger says so where somebody asks for what we can't do, rather than running without it.
+// refuseDebugger returns an error if the request needs a debugger, which this host does not support.
 func refuseDebugger(attach bool) error {
 	if attach {
 		return status.Error(codes.Unimplemented,
-			name+" can't attach a debugger; with the language host of Pulumi's own distribution on PATH it works")
+			name+" cannot attach a debugger; put the official language host on PATH")
 	}
 	return nil
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/pulumi/pulumi/sdk/v3/python/toolchain"
 )
 
-// InstallDependencies makes the virtualenv that the options name and installs what the project asks for
-// (requirements.txt, or what the toolchain goes by), showing what is done as it is done.
+// InstallDependencies creates the configured virtualenv, installs the project's dependencies with its toolchain,
+// and streams the output.
 func (h *host) InstallDependencies(
 	request *pulumirpc.InstallDependenciesRequest, server pulumirpc.LanguageRuntime_InstallDependenciesServer,
 ) error {
@@ -42,10 +42,10 @@ func (h *host) InstallDependencies(
 			}
 		}
 	}
-	return closer.Close() // What a terminal still holds is sent now.
+	return closer.Close() // Flushes the terminal's buffer.
 }
 
-// installOutput lets standard output and standard error be sent at the same time, which a stream doesn't allow.
+// installOutput serializes standard output and standard error, because a gRPC stream forbids concurrent sends.
 type installOutput struct {
 	pulumirpc.LanguageRuntime_InstallDependenciesServer
 	mutex sync.Mutex

@@ -12,14 +12,13 @@ import (
 	pulumirpc "github.com/pulumi/pulumi/sdk/v3/proto/go"
 )
 
-// installedPackage is what a package says of itself in its folder of metadata.
+// installedPackage is the metadata of an installed Python package.
 type installedPackage struct {
 	name, version string
-	needs         []string // Normalized; what only an extra needs is left out.
+	needs         []string // Normalized names, without the dependencies of extras.
 }
 
-// installedIn lists the packages in the folders in the order of their names: all of them, or only those that no other
-// one needs.
+// installedIn lists the packages in the directories, sorted by name: all, or only those without a dependent.
 func installedIn(folders []string, transitive bool) ([]*pulumirpc.DependencyInfo, error) {
 	found := map[string]installedPackage{}
 	for _, folder := range folders {
@@ -34,7 +33,7 @@ func installedIn(folders []string, transitive bool) ([]*pulumirpc.DependencyInfo
 			}
 			one := describedBy(content)
 			if _, shadowed := found[normalized(one.name)]; one.name != "" && !shadowed {
-				found[normalized(one.name)] = one // Python, too, takes the one in the first folder.
+				found[normalized(one.name)] = one // The first directory wins, as in Python.
 			}
 		}
 	}
@@ -60,7 +59,7 @@ var (
 	extraOnly  = regexp.MustCompile(`\bextra\s*==`)
 )
 
-// describedBy reads the head of a METADATA file (core metadata, PEP 566): lines up to the first empty one.
+// describedBy parses the header of a METADATA file (PEP 566), which ends at the first empty line.
 func describedBy(content []byte) installedPackage {
 	var described installedPackage
 	lines := bufio.NewScanner(bytes.NewReader(content))
@@ -82,7 +81,7 @@ func describedBy(content []byte) installedPackage {
 	return described
 }
 
-// normalized is a package's name as it is compared (PEP 503).
+// normalized returns the normalized form of a package name (PEP 503).
 func normalized(name string) string {
 	return strings.ToLower(separators.ReplaceAllString(name, "-"))
 }

@@ -1,9 +1,8 @@
 // Command pulumi-language-python runs Pulumi programs, policy packs and plugins that are written in Python.
 //
-// Pulumi's engine starts it, reads a port from its standard output and calls it there. Pulumi's own language host is
-// preferred wherever it is installed; this one serves where only published Go modules are to be had. It stands on the
-// SDK's public packages, and leaves out what takes the code generators: packages of other languages can't be
-// generated, linked or converted with it.
+// The Pulumi engine starts it, reads a port from its standard output and connects over gRPC. The official language
+// host is preferred if it is installed; this one is for machines that can only download Go modules. It uses the
+// SDK's public packages and omits the code generators, so it cannot generate, link or convert packages.
 package main
 
 import (
@@ -25,19 +24,19 @@ import (
 
 const (
 	name = "pulumi-language-python"
-	// executor is Pulumi's own script that sets up the SDK and then runs the program. It is installed beside us.
+	// executor is Pulumi's script that configures the SDK and runs the program. It is installed next to this binary.
 	executor = "pulumi-language-python-exec"
-	// An engine that was killed leaves us behind: this often we see whether it is still there.
+	// The interval of the health check that stops this process after the engine was killed.
 	healthInterval = 2 * time.Second
 )
 
 func main() {
 	tracing := flag.String("tracing", "", "where to send traces")
-	// Older engines pass these; everything that they say is in each call, too.
+	// Older engines pass these flags. They are ignored, because each call has the same values.
 	flag.String("root", "", "ignored")
 	flag.String("virtualenv", "", "ignored")
 	flag.Parse()
-	// The flags v and logtostderr are the logging library's own.
+	// The logging library defines the flags v and logtostderr.
 	logging.InitLogging(false, 0, false)
 	cmdutil.InitTracing(name, name, *tracing)
 
@@ -47,7 +46,7 @@ func main() {
 	}
 }
 
-// serve answers the engine at that address until it is gone, or until a signal says to stop.
+// serve handles the engine's calls until the engine exits or a signal arrives.
 func serve(engine string) error {
 	self, err := os.Executable()
 	if err != nil {

@@ -17,8 +17,8 @@ import (
 	"github.com/pulumi/pulumi/sdk/v3/python/toolchain"
 )
 
-// RunPlugin runs a component plugin (a folder with PulumiPlugin.yaml) or a policy pack (PulumiPolicy.yaml) until it
-// ends, and passes on what it prints: first of all the port where the engine is to call it.
+// RunPlugin runs a component plugin (PulumiPlugin.yaml) or a policy pack (PulumiPolicy.yaml) until it exits, and
+// streams its output. The first line is the plugin's port.
 func (h *host) RunPlugin(
 	request *pulumirpc.RunPluginRequest, server pulumirpc.LanguageRuntime_RunPluginServer,
 ) error {
@@ -70,8 +70,8 @@ func runComponents(
 	return command.Run()
 }
 
-// componentArguments tell Python what to run of a component plugin: the folder, if it has a __main__.py, or else the
-// package that its pyproject.toml describes, whose exported components the SDK then serves.
+// componentArguments returns the Python arguments for a component plugin: its directory if it has a __main__.py,
+// otherwise the SDK's component host for the package in its pyproject.toml.
 func componentArguments(folder string) ([]string, error) {
 	if exists(filepath.Join(folder, "__main__.py")) {
 		return []string{"-u", folder}, nil
@@ -86,8 +86,8 @@ func componentArguments(folder string) ([]string, error) {
 	return []string{"-u", "-m", "pulumi.run.plugin", project.Project.Name}, nil
 }
 
-// runPolicies runs a policy pack. The pack's library wants the stack and its configuration in its environment from the
-// start, and the engine tells them in a call to the pack: the SDK's proxy takes that call first.
+// runPolicies runs a policy pack. The policy SDK reads the stack and its configuration from the environment at
+// startup, but the engine sends them in a call, so the SDK's proxy receives that call first.
 func runPolicies(
 	ctx context.Context, python toolchain.Toolchain, request *pulumirpc.RunPluginRequest, stdout, stderr io.Writer,
 ) error {
@@ -135,7 +135,7 @@ func policyEnvironment(stack *pulumirpc.AnalyzerStackConfigureRequest) ([]string
 	), nil
 }
 
-// pluginCommand is a command in the plugin's Python, with the environment that the engine gives it.
+// pluginCommand returns a command for the plugin's Python, with the environment from the engine.
 func pluginCommand(
 	ctx context.Context, python toolchain.Toolchain, request *pulumirpc.RunPluginRequest, arguments []string,
 ) (*exec.Cmd, error) {
@@ -157,7 +157,7 @@ func pluginCommand(
 	return command, nil
 }
 
-// pluginOutput lets standard output and standard error be sent at the same time, which a stream doesn't allow.
+// pluginOutput serializes standard output and standard error, because a gRPC stream forbids concurrent sends.
 type pluginOutput struct {
 	pulumirpc.LanguageRuntime_RunPluginServer
 	mutex sync.Mutex

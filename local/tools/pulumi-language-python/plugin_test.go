@@ -12,7 +12,7 @@ import (
 	pulumirpc "github.com/pulumi/pulumi/sdk/v3/proto/go"
 )
 
-func TestWhatIsRunOfAComponentPlugin(t *testing.T) {
+func TestComponentArguments(t *testing.T) {
 	runnable, described, neither := t.TempDir(), t.TempDir(), t.TempDir()
 	write(t, filepath.Join(runnable, "__main__.py"), "", 0o644)
 	write(t, filepath.Join(runnable, "pyproject.toml"), "[project]\nname = \"mine\"\n", 0o644)
@@ -30,7 +30,7 @@ func TestWhatIsRunOfAComponentPlugin(t *testing.T) {
 	}
 }
 
-func TestRunPluginPassesOnWhatItPrintsAndHowItEnds(t *testing.T) {
+func TestRunPluginStreamsOutputAndExitCode(t *testing.T) {
 	client, _ := connect(t)
 	info := project(t, `echo 4711; echo "$@ $GIVEN" >&2; for i in 1 2 3; do echo out$i; echo err$i >&2; done; exit 5`)
 	write(t, filepath.Join(info.RootDirectory, "__main__.py"), "", 0o644)
@@ -68,7 +68,7 @@ func TestRunPluginPassesOnWhatItPrintsAndHowItEnds(t *testing.T) {
 	}
 }
 
-func TestAPolicyPackIsToldItsStack(t *testing.T) {
+func TestPolicyPackReceivesItsStack(t *testing.T) {
 	found, err := policyEnvironment(&pulumirpc.AnalyzerStackConfigureRequest{
 		Organization: "org", Project: "valkey", Stack: "dev", DryRun: true,
 		Config: map[string]string{"valkey:a": "b"}, ConfigSecretKeys: []string{"valkey:a"},

@@ -9,7 +9,7 @@ import (
 	pulumirpc "github.com/pulumi/pulumi/sdk/v3/proto/go"
 )
 
-// With this code a program says that it has told the user itself what went wrong.
+// The exit code of a program that has already reported its error.
 const exitAfterMessage = 32
 
 // Run executes a program for `up`, `preview`, `refresh` or `destroy`.
@@ -24,7 +24,7 @@ func (h *host) Run(call context.Context, request *pulumirpc.RunRequest) (*pulumi
 	if err != nil {
 		return nil, err
 	}
-	// A first `up` in a fresh checkout makes the virtualenv that the project asks for.
+	// The first `up` in a fresh checkout creates the project's virtualenv.
 	if err := python.EnsureVenv(ctx, info.GetProgramDirectory(), false, true, os.Stderr, os.Stderr); err != nil {
 		return nil, fmt.Errorf("preparing the virtualenv: %w", err)
 	}
@@ -41,7 +41,7 @@ func (h *host) Run(call context.Context, request *pulumirpc.RunRequest) (*pulumi
 		return nil, err
 	}
 	extend(command, config...)
-	// The engine shows what comes from these two, line by line.
+	// The engine displays both streams line by line.
 	command.Stdout, command.Stderr = os.Stdout, os.Stderr
 
 	code, err := exitCode(ctx, command.Run())
@@ -56,7 +56,7 @@ func (h *host) Run(call context.Context, request *pulumirpc.RunRequest) (*pulumi
 	return &pulumirpc.RunResponse{}, nil
 }
 
-// arguments are those of the executor. Python runs unbuffered, so that nothing that a program printed gets lost.
+// arguments returns the executor's arguments. Python runs unbuffered, so that no output is lost.
 func (h *host) arguments(request *pulumirpc.RunRequest) []string {
 	arguments := []string{"-u", h.executor}
 	option := func(name, value string) {

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 )
 
-func TestRunGivesTheProgramAllThatItNeeds(t *testing.T) {
+func TestRunPassesArgumentsAndEnvironment(t *testing.T) {
 	client, _ := connect(t)
 	info := project(t, `echo "$@" > arguments; env > environment`)
 	_, err := client.Run(context.Background(), &pulumirpc.RunRequest{
@@ -42,7 +42,7 @@ func TestRunGivesTheProgramAllThatItNeeds(t *testing.T) {
 	}
 }
 
-func TestRunTellsHowTheProgramEnded(t *testing.T) {
+func TestRunReportsTheExitStatus(t *testing.T) {
 	client, _ := connect(t)
 	for script, expected := range map[string]*pulumirpc.RunResponse{
 		"exit 0":        {},
@@ -59,7 +59,7 @@ func TestRunTellsHowTheProgramEnded(t *testing.T) {
 	}
 }
 
-func TestWhatEndsARunEndsTheProgramPolitely(t *testing.T) {
+func TestCancellationSendsSIGTERM(t *testing.T) {
 	const script = `trap 'touch told; exit 0' TERM; touch began; while :; do sleep 0.01; done`
 	for name, end := range map[string]func(context.CancelFunc, pulumirpc.LanguageRuntimeClient, *host){
 		"the call": func(cancel context.CancelFunc, _ pulumirpc.LanguageRuntimeClient, _ *host) { cancel() },
@@ -84,7 +84,7 @@ func TestWhatEndsARunEndsTheProgramPolitely(t *testing.T) {
 			select {
 			case err := <-ended:
 				if err == nil {
-					t.Error("a run that was cut off told that it went well")
+					t.Error("a canceled run reported success")
 				}
 			case <-time.After(gracePeriod / 2):
 				t.Error("the run didn't end")
@@ -93,7 +93,7 @@ func TestWhatEndsARunEndsTheProgramPolitely(t *testing.T) {
 	}
 }
 
-func TestRunWithoutItsVirtualenvSaysWhichOne(t *testing.T) {
+func TestRunWithoutItsVirtualenvNamesIt(t *testing.T) {
 	client, _ := connect(t)
 	info := project(t, "exit 0")
 	write(t, filepath.Join(info.RootDirectory, "other", "file"), "a folder, but no virtualenv", 0o644)

@@ -11,7 +11,7 @@ import (
 	"github.com/pulumi/pulumi/sdk/v3/python/toolchain"
 )
 
-// resolve gives the Python that the options of a project (the part `runtime.options` of its Pulumi.yaml) ask for.
+// resolve returns the Python toolchain that `runtime.options` in Pulumi.yaml selects.
 func resolve(info *pulumirpc.ProgramInfo) (toolchain.Toolchain, error) {
 	options, err := pythonOptions(info)
 	if err != nil {
@@ -51,7 +51,7 @@ func pythonOptions(info *pulumirpc.ProgramInfo) (toolchain.PythonOptions, error)
 	return options, nil
 }
 
-// extend adds variables to the environment that a command has got already: the toolchain activates a virtualenv there.
+// extend adds variables to a command's environment, in which the toolchain has activated the virtualenv.
 func extend(command *exec.Cmd, variables ...string) {
 	if command.Env == nil {
 		command.Env = os.Environ()
@@ -59,7 +59,7 @@ func extend(command *exec.Cmd, variables ...string) {
 	command.Env = append(slices.Clip(command.Env), variables...)
 }
 
-// configuration is how a stack's configuration reaches the SDK. The SDK takes null for neither of the two.
+// configuration returns the environment variables that pass the stack config to the SDK. Neither may be null.
 func configuration(values map[string]string, secretKeys []string) ([]string, error) {
 	if values == nil {
 		values = map[string]string{}

@@ -1,7 +1,8 @@
 // Command pulumi-resource-kubernetes is Pulumi's Kubernetes provider.
 //
-// The provider's own main package embeds two generated files that its published module leaves beside it, so
-// that it can't be built from the module alone. The platform's build copies both here first (see local/tools.py).
+// The upstream main package embeds two generated files that are outside its directory in the published module, so
+// it cannot be built from the module alone. The build copies both files here first (see
+// local/toolchain/recipes.py).
 package main
 
 import (
