@@ -17,13 +17,15 @@ class CompletedStep:
 
     `message` is for display only; code uses the other fields. `shards` are the shards whose StatefulSets get the Event.
     `step_type` is the class of the plan step, or None for a change outside a plan, such as replacing a Pod.
-    `discards_writes` is true if the change may have discarded acknowledged writes.
+    `discards_writes` is true if the change may have discarded acknowledged writes. `steps` are the plan steps that the
+    record covers.
     """
 
     message: str
     shards: frozenset[int] = frozenset()
     step_type: type[AtMember] | None = None
     discards_writes: bool = False
+    steps: tuple[AtMember, ...] = field(default=(), compare=False, repr=False)
 
 
 @dataclass(frozen=True)
@@ -52,7 +54,7 @@ class AtMember:
     def completed(self) -> CompletedStep:
         """Return the record that reports this step as applied, on the shards of all members that the step refers to."""
         shards = frozenset(value.shard for value in vars(self).values() if isinstance(value, Member))
-        return CompletedStep(self.describe(), shards, type(self), self.discards_writes)
+        return CompletedStep(self.describe(), shards, type(self), self.discards_writes, (self,))
 
 
 @dataclass(frozen=True)
@@ -398,5 +400,5 @@ def summarize_steps(done: Iterable[Action]) -> tuple[CompletedStep, ...]:
         more = f" and {len(members) - 8} more" if len(members) > 8 else ""
         message = f"{_TOGETHER[kind]} {', '.join(map(str, members[:8]))}{more}"
         shards = frozenset(member.shard for member in members)
-        records.append(CompletedStep(message, shards, kind, any(step.discards_writes for step in group)))
+        records.append(CompletedStep(message, shards, kind, any(step.discards_writes for step in group), tuple(group)))
     return tuple(records)

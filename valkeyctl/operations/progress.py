@@ -26,6 +26,10 @@ from valkeyctl.operations.props import Place
 class Engine(Protocol):
     """The part of the Pulumi engine that operations use. `providers.pulumi_compat.Engine` implements it."""
 
+    def debug(self, message: str) -> None:
+        """Log a line that only `pulumi --debug` shows."""
+        ...
+
     def info(self, message: str) -> None:
         """Log a line that stays in the output."""
         ...

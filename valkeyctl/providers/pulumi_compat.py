@@ -199,11 +199,17 @@ class Engine:
     def to_do(self, line: str, *, warn: bool = False) -> None:
         """Log a planned change, as a warning if `warn` is set.
 
-        During a refresh the change would only restore the previous inputs, so it is labeled and never a warning.
+        A refresh compares with the previous inputs, and the preview that follows it reports the real plan. Its lines
+        therefore go to the debug log.
         """
-        in_refresh = _IN_REFRESH.get()
-        message = f"{'to be as declared last' if in_refresh else 'to do'}: {line}"
-        (self.warn if warn and not in_refresh else self.info)(message)
+        if _IN_REFRESH.get():
+            self.debug(f"drift: {line}")
+        else:
+            (self.warn if warn else self.info)(f"to do: {line}")
+
+    def debug(self, message: str) -> None:
+        """Log a line that only `pulumi --debug` shows."""
+        self._log(message, "DEBUG", ephemeral=False)
 
     def info(self, message: str) -> None:
         """Log a line that stays in the output."""

@@ -247,7 +247,7 @@ def test_the_diff_of_a_refresh_is_labeled(fake_engine: FakeEngine) -> None:
 
         assert diff() == "to do: switch over"
         stub.Read(with_props(provider_pb2.ReadRequest(id="id", urn=URN), "properties", "inputs"), timeout=TIMEOUT_S)
-        assert diff() == "to be as declared last: switch over"
+        assert diff() == "drift: switch over"
         stub.Check(with_props(provider_pb2.CheckRequest(urn=URN), "olds", "news"), timeout=TIMEOUT_S)
         assert diff() == "to do: switch over"
 
