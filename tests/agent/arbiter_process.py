@@ -19,12 +19,13 @@ from valkeyctl.agent.failover.lease.fencing import NOBODY
 from valkeyctl.agent.failover.lease.runner import LeaseFailover
 from valkeyctl.agent.http import Web, probe
 from valkeyctl.agent.ipc import IpcChannel
-from valkeyctl.agent.monitor import Phase, ServerState, Watch
-from valkeyctl.agent.replication.member_status import DATASET_LOOK, ReplicationMemberStatus
+from valkeyctl.agent.member_status import MemberStatus
+from valkeyctl.agent.monitor import DATASET_LOOK, Phase, ServerState, Watch
 from valkeyctl.agent.runtime import Threads
 from valkeyctl.dataplane.candidates import Data
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.replication.model import ReplicationSpec
+from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.client import Api, connect
 
 
@@ -54,7 +55,7 @@ class Gate:
                 self.door.wait(0.02)
             elif token:
                 self.permitted = False
-                found = primacy.start_as(ReplicationMemberStatus(self.place.member), {}, 0.0)
+                found = primacy.start_as(MemberStatus(self.place.member, role=Role.REPLICA), {}, 0.0)
                 assert isinstance(found, StartAs)
                 at = NOBODY if found.follow is None else primacy.endpoint_of(found.follow)
                 text = (self.place.config / "valkey.conf").read_text()

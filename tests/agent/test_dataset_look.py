@@ -12,8 +12,7 @@ from tests.dataplane.datasets import FIRST, Dataset, spec_of
 from tests.dataplane.servers import PORT
 from valkeyctl.agent.client import Link
 from valkeyctl.agent.env import Log
-from valkeyctl.agent.monitor import Phase, Watch
-from valkeyctl.agent.replication.member_status import DATASET_LOOK, of_dataset
+from valkeyctl.agent.monitor import DATASET_LOOK, Phase, Watch, of_dataset
 from valkeyctl.dataplane.model import Endpoint
 
 

@@ -18,12 +18,11 @@ from valkeyctl.agent.datadir import Unreadable
 from valkeyctl.agent.env import Environment, Log, read_environment
 from valkeyctl.agent.failover.cluster_takeover import Promotion, Upstream
 from valkeyctl.agent.ipc import IpcChannel
-from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.monitor import ServerState
 from valkeyctl.agent.peers import NotOurs, PeerApi, Peers
 from valkeyctl.agent.prestop import LastCopy, Switchover
 from valkeyctl.agent.runtime import Part, Runtime, ShutdownSignal
-from valkeyctl.agent.self_report import StatusReporter
+from valkeyctl.agent.self_report import ClusterStatusReporter
 from valkeyctl.agent.startup_gate import StartupGate
 from valkeyctl.kube.labels import CLUSTER
 
@@ -44,8 +43,8 @@ class Agent(BaseAgent):
         files = self.files
         self.upstream = Upstream(AppliedConfig(environment.run), self.watch, self.server_at, self.own_server, log)
         self.holds = self.gate = StartupGate(environment, self.watch, files.rules, self.upstream, log)
-        self.telling = StatusReporter(environment, self.watch, files.tale, lambda: self.gate.held)
-        self.letters = PeerApi(environment, files.passwords, MemberStatus.decode)
+        self.telling = ClusterStatusReporter(environment, self.watch, files.tale, lambda: self.gate.held)
+        self.letters = PeerApi(environment, files.passwords)
         self.others = self.peers = Peers(environment, self.letters, self.telling.or_nothing, log)
         self.promotion = Promotion(
             self.watch, self.telling, self.peers, log, connect=self.own_server, rules=files.rules

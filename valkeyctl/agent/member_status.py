@@ -4,82 +4,22 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, fields, is_dataclass
 from enum import StrEnum
-from functools import cached_property, lru_cache
-from typing import TypeVar, cast
+from functools import cache, cached_property, lru_cache
+from types import UnionType
+from typing import Any, get_args, get_origin, get_type_hints
 
 from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.replication.model import History
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
 from valkeyctl.dataplane.view import Role
+from valkeyctl.kube.primary_lease import HolderIdentity
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Type-checked access to JSON from peers, so that a wrong type fails during decoding rather than later.
-
-_Value = TypeVar("_Value", str, int, bool)
-_Number = TypeVar("_Number", int, float, bool)
-
-
-class Fields:
-    """A JSON object with typed accessors. Each raises ValueError for a value of the wrong type."""
-
-    def __init__(self, told: object) -> None:
-        if not isinstance(told, Mapping):
-            raise ValueError("not a JSON object")  # noqa: TRY004 - invalid input, not a programming error
-        self._values = cast(Mapping[str, object], told)
-
-    def get(self, key: str, default: _Value) -> _Value:
-        """Return the value of `key`, which must have the type of `default`, or `default` if the key is missing."""
-        value = self._values.get(key, default)
-        if type(value) is not type(default):
-            raise ValueError(f"{key} has the wrong kind")
-        return value
-
-    def optional(self, key: str, kind: type[_Number]) -> _Number | None:
-        """Return the value of `key`, or None if it is missing or null."""
-        value = self._values.get(key)
-        if value is None:
-            return None
-        if kind is float and type(value) is int:
-            return kind(value)
-        if type(value) is not kind:
-            raise ValueError(f"{key} has the wrong kind")
-        return value
-
-    def inner(self, key: str) -> Fields:
-        """Return the nested object under `key`, or an empty one if the key is missing."""
-        return Fields(self._values.get(key, {}))
-
-    def each(self, key: str) -> Iterator[Fields]:
-        """Return the objects in the list under `key`."""
-        values = self._values.get(key, [])
-        if not isinstance(values, list):
-            raise ValueError(f"{key} has the wrong kind")  # noqa: TRY004 - invalid input, not a programming error
-        return (Fields(value) for value in cast(list[object], values))
-
-
-def text_of(member: Member | None) -> str:
-    """Return a member's name, or "" for None."""
-    return "" if member is None else str(member)
-
-
-def member_of_text(text: str) -> Member:
-    """Parse a member name such as `s0-1`. Raises ValueError."""
-    match = re.fullmatch(r"s(\d{1,9})-(\d{1,9})", text)
-    if match is None:
-        raise ValueError("not the name of a member")
-    return Member(int(match[1]), int(match[2]))
-
-
-def member_or_none(text: str) -> Member | None:
-    """Parse a member name, or return None for "". Raises ValueError."""
-    return member_of_text(text) if text else None
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The status of a member, and its JSON encoding.
+# The parts of a status.
 
 
 class Server(StrEnum):
@@ -112,50 +52,188 @@ class Follower:
     primary_id: str
 
 
+PING_S = 10
+"""Seconds between the pings that an idle primary sends to its replicas (`repl-ping-replica-period`)."""
+
+
+@dataclass(frozen=True)
+class LeasePeerStatus:
+    """The Lease section of a `MemberStatus`, which the HA loops exchange both as a request and as a response.
+
+    Attributes:
+        member: The sender.
+        token: The token in the sender's holder identity.
+        phase: The server's `monitor.Phase`.
+        held: Whether no server is running and the startup gate is closed.
+        kept: Whether the server has been the primary, or in sync with one, since it started. If not, the age of its
+            data is unknown.
+        info: The `INFO` fields that describe role and data. None while the server is not serving.
+        writable_s: Seconds until the hard deadline; 0 if the server may not accept writes.
+        in_touch: Whether the agent reached the API server recently, and so could take the Lease.
+        disk_works: Whether the server is serving and reports no disk error that makes it reject writes.
+        logged_at: Modification time of the AOF that the server loaded, as Unix time on the member's machine. 0 if it
+            loaded no AOF or if `kept` is true.
+        full_log: Whether that AOF contains every acknowledged write (`appendfsync always`).
+        stream: The replication ID from when the server was last a primary; "" if unknown.
+        due: The offset in `stream` that a replica without lag must have reached (`monitor.ReplicaOffsets`); 0 if
+            unknown.
+        holder: The Lease holder as the sender last read it.
+        asks: In a request, the seconds for which the receiver should promise not to take over (failsafe mode).
+        promises_s: In a response, the seconds promised; 0 is a refusal.
+    """
+
+    member: Member
+    token: str
+    phase: str = ""
+    held: bool = False
+    kept: bool = False
+    info: Mapping[str, str] | None = None
+    writable_s: float = 0.0
+    in_touch: bool = False
+    disk_works: bool = False
+    logged_at: float = 0.0
+    full_log: bool = False
+    stream: str = ""
+    due: int = 0
+    holder: str = ""
+    asks: float = 0.0
+    promises_s: float = 0.0
+
+    @property
+    def seat(self) -> HolderIdentity:
+        """Return the sender's holder identity."""
+        return HolderIdentity(self.member, self.token)
+
+    @cached_property
+    def facts(self) -> Mapping[str, str]:
+        """Return the `INFO` fields; empty while the server is not serving."""
+        return self.info or {}
+
+    @property
+    def is_primary(self) -> bool:
+        """Return whether the server reports the primary role."""
+        return self.facts.get("role") == "master"
+
+    @property
+    def is_settled_replica(self) -> bool:
+        """Return whether the server is a replica with no `FAILOVER` in progress that could make it a primary again."""
+        state = self.facts.get("master_failover_state", "no-failover")
+        return self.facts.get("role") == "slave" and state == "no-failover"
+
+    @property
+    def hears_primary(self) -> bool:
+        """Return whether the server is a replica whose last data from its primary is at most a second old."""
+        idle_s = self.facts.get("master_last_io_seconds_ago", "-1")
+        return self.facts.get("master_link_status") == "up" and idle_s in ("0", "1")
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Return whether the server is a replica whose link is down or idle beyond `PING_S`, outside a full sync."""
+        facts = self.facts
+        receiving = (
+            facts.get("master_link_status") == "up" and int(facts.get("master_last_io_seconds_ago", "0")) <= PING_S
+        )
+        return self.is_settled_replica and not receiving and facts.get("master_sync_in_progress") == "0"
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The status of a member.
+
+
 @dataclass(frozen=True)
 class MemberStatus:
     """Role, epoch and replication offset that an agent reports to its peers, even while its server is down.
 
-    The cluster fields come from the running server, or from `nodes.conf` while the server is down. The defaults
-    describe a new node, so an agent that cannot read its disk must not report them.
+    The fields come in four sections. Those of another topology keep their defaults and are not sent. The defaults
+    describe a new cluster node, so an agent that cannot read its disk must not report them.
 
-    Attributes:
+    All topologies:
         held: A guarantee that no server of this member runs or will run until the agent permits it, so a replica can
             take over without creating a second primary. True from the moment the server is seen down until a start is
             permitted, whether or not a start was requested.
-        node_id: The cluster node ID, or "" if the member has no node table yet.
-        primary_id: The node ID of the member's primary, or "" for a primary.
-        importing: The slots that are being migrated key by key to this node or its primary.
+        role: The running server's role. While the server is down, a cluster member reports the role in `nodes.conf`. A
+            member of a replication group reports REPLICA, because a previous role gives no right to be the primary.
         synced: For a replica, whether its link was up, with no full sync in progress, when its primary exited. It stays
             True if the link broke because the primary died, and becomes False if the primary kept running or may have.
             None if not observed, as when the server started while its primary was down. The exit of the member's own
             server does not change it.
+        wants_to_stop: Whether the server is about to stop, and so must not be promoted.
+
+    Cluster, from the running server or from `nodes.conf`:
+        node_id: The cluster node ID, or "" if the member has no node table yet.
+        primary_id: The node ID of the member's primary, or "" for a primary.
+        importing: The slots that are being migrated key by key to this node or its primary.
         owners: All other nodes that own slots, and the member's primary even if it owns none.
         followers: The other replicas in the member's shard.
         knows_asker: Whether the running server has the requesting node in its node table. None if no server runs, the
             server could not be polled in time, or the request had no node ID.
+
+    Replication group:
+        upstream: The member that a replica is configured to replicate, or None if it is no member of the instance.
+        linked: Whether the replication link is up, with no full sync in progress.
+        second_id: The previous replication ID of a running server (see `History`).
+        second_end: The offset up to which `second_id` is valid.
+        established: Whether the server is a primary that has had a replica since it started.
+        run_id: The ID of the server process, which changes with every start.
+        uptime_s: Seconds since the server started.
+        candidate: Whether the server is a replica that Sentinels may promote.
+        primary: The primary according to this agent's failover mode, or None if unknown.
+
+    Lease failover:
+        lease: The state of the HA loop. Only the messages between HA loops have it.
     """
 
     member: Member
     server: Server = Server.DOWN
     held: bool = False
-    node_id: str = ""
     role: Role = Role.PRIMARY
+    data: Data = field(default_factory=Data)
+    synced: bool | None = None
+    wants_to_stop: bool = False
+
+    # Cluster.
+    node_id: str = ""
     primary_id: str = ""
     slots: SlotSet = EMPTY
     importing: SlotSet = EMPTY
     config_epoch: int = 0
     current_epoch: int = 0
-    data: Data = field(default_factory=Data)
-    synced: bool | None = None
     owners: tuple[Owner, ...] = ()
     followers: tuple[Follower, ...] = ()
     knows_asker: bool | None = None
+
+    # Replication group.
+    upstream: Member | None = None
+    linked: bool = False
+    second_id: str = ""
+    second_end: int = 0
+    established: bool = False
+    run_id: str = ""
+    uptime_s: int = 0
+    candidate: bool = False
+    primary: Member | None = None
+
+    # Lease failover.
+    lease: LeasePeerStatus | None = None
+
+    def __post_init__(self) -> None:
+        if self.lease is not None and self.lease.member != self.member:
+            raise ValueError(f"the status of {self.member} has the Lease section of {self.lease.member}")
 
     @property
     def running(self) -> bool:
         """Return whether a server process is loading or serving."""
         return self.server is not Server.DOWN
+
+    @property
+    def is_primary(self) -> bool:
+        """Return whether the server is serving and reports the primary role."""
+        return self.server is Server.UP and self.role is Role.PRIMARY
+
+    @property
+    def history(self) -> History:
+        """Return the replication IDs and offsets. The offset is 0 if there is none or it is unknown, as for an AOF."""
+        return History(self.data.replication_id, self.data.offset or 0, self.second_id, self.second_end)
 
     @property
     def entrusted(self) -> bool:
@@ -175,40 +253,8 @@ class MemberStatus:
     @cached_property
     def _encoded(self) -> bytes:
         # Cached, because one status is sent to many peers at once.
-        fields: dict[str, object] = {
-            "member": str(self.member),
-            "server": self.server,
-            "held": self.held,
-            "node_id": self.node_id,
-            "role": self.role,
-            "primary_id": self.primary_id,
-            "slots": str(self.slots),
-            "importing": str(self.importing),
-            "config_epoch": self.config_epoch,
-            "current_epoch": self.current_epoch,
-            "data": {
-                "kind": self.data.kind,
-                "replication_id": self.data.replication_id,
-                "offset": self.data.offset,
-                "written_at": self.data.written_at,
-            },
-            "synced": self.synced,
-            "knows_asker": self.knows_asker,
-            "owners": [
-                {
-                    "node_id": owner.node_id,
-                    "member": text_of(owner.member),
-                    "config_epoch": owner.config_epoch,
-                    "slots": str(owner.slots),
-                }
-                for owner in self.owners
-            ],
-            "followers": [
-                {"node_id": follower.node_id, "member": text_of(follower.member), "primary_id": follower.primary_id}
-                for follower in self.followers
-            ],
-        }
-        return json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()
+        values = {one.name: value for one in fields(self) if (value := getattr(self, one.name)) != one.default}
+        return json.dumps(values, default=_to_json, sort_keys=True, separators=(",", ":")).encode()
 
     @classmethod
     def decode(cls, text: bytes) -> MemberStatus:
@@ -216,49 +262,76 @@ class MemberStatus:
 
         Raises ValueError if the input is not a valid status (InvalidSlots for a malformed slot set).
         """
-        fields = Fields(json.loads(text))
-        data = fields.inner("data")
-        return cls(
-            member=member_of_text(fields.get("member", "")),
-            server=Server(fields.get("server", Server.DOWN.value)),
-            held=fields.get("held", False),
-            node_id=fields.get("node_id", ""),
-            role=Role(fields.get("role", Role.PRIMARY.value)),
-            primary_id=fields.get("primary_id", ""),
-            slots=SlotSet.parse(fields.get("slots", "")),
-            importing=SlotSet.parse(fields.get("importing", "")),
-            config_epoch=fields.get("config_epoch", 0),
-            current_epoch=fields.get("current_epoch", 0),
-            data=Data(
-                kind=Kind(data.get("kind", Kind.NOTHING.value)),
-                replication_id=data.get("replication_id", ""),
-                offset=data.optional("offset", int),
-                written_at=data.optional("written_at", float),
-            ),
-            synced=fields.optional("synced", bool),
-            knows_asker=fields.optional("knows_asker", bool),
-            owners=tuple(
-                _parse_owner(
-                    owner.get("node_id", ""),
-                    owner.get("member", ""),
-                    owner.get("config_epoch", 0),
-                    owner.get("slots", ""),
-                )
-                for owner in fields.each("owners")
-            ),
-            followers=tuple(
-                Follower(
-                    node_id=follower.get("node_id", ""),
-                    member=member_or_none(follower.get("member", "")),
-                    primary_id=follower.get("primary_id", ""),
-                )
-                for follower in fields.each("followers")
-            ),
-        )
+        try:
+            return _decoder(cls)(json.loads(text))
+        except TypeError as error:  # A required key is missing, or a value has the wrong type.
+            raise ValueError(str(error)) from error
 
 
-# All peers report the same owners. With 128 shards, parsing 127 x 127 entries without a cache takes longer than a
-# status stays valid, so the startup gate could never decide in time.
-@lru_cache(maxsize=1 << 9)
-def _parse_owner(node_id: str, member: str, config_epoch: int, slots: str) -> Owner:
-    return Owner(node_id, member_or_none(member), config_epoch, SlotSet.parse(slots))
+# ----------------------------------------------------------------------------------------------------------------------
+# The JSON encoding, derived from the type hints above. A wrong type fails during decoding rather than in a failover.
+
+_Decoder = Callable[[Any], Any]
+
+
+def _to_json(value: Any) -> object:
+    if isinstance(value, Member | SlotSet):
+        return str(value)
+    return {one.name: getattr(value, one.name) for one in fields(value)}
+
+
+@cache
+def _decoder(hint: Any) -> _Decoder:
+    """Return the function that converts a JSON value to the type `hint`. It raises TypeError or ValueError."""
+    origin, arguments = get_origin(hint), get_args(hint)
+    if origin is UnionType:  # X | None
+        present = _decoder(arguments[0])
+        return lambda value: None if value is None else present(value)
+    if origin is tuple:
+        item = _decoder(arguments[0])
+        return lambda value: tuple(map(item, _checked(value, list)))
+    if origin is Mapping:
+        entry = _decoder(arguments[1])
+        return lambda value: {key: entry(one) for key, one in _checked(value, dict).items()}
+    if hint in _FROM_STRING:
+        return lambda value: _FROM_STRING[hint](_checked(value, str))
+    if is_dataclass(hint):
+        return _record_decoder(hint)
+    return lambda value: _checked(value, hint)
+
+
+def _record_decoder(record: Any) -> _Decoder:
+    decoders = {name: _decoder(hint) for name, hint in get_type_hints(record).items()}
+
+    def build(**values: object) -> object:
+        return record(**{name: decoders[name](value) for name, value in values.items()})
+
+    # All peers report the same owners. With 128 shards, parsing 127 x 127 entries without a cache takes longer than a
+    # status stays valid, so the startup gate could never decide in time.
+    create = lru_cache(maxsize=1 << 9, typed=True)(build) if record is Owner else build
+    return lambda value: create(**{name: one for name, one in _checked(value, dict).items() if name in decoders})
+
+
+def _checked(value: Any, expected: Any) -> Any:
+    """Return `value` if it has exactly the type `expected`, so that a bool is no int. An int is accepted as a float."""
+    if expected is float and type(value) is int:
+        return float(value)
+    if type(value) is not expected:
+        raise TypeError(f"expected {expected.__name__}, got {type(value).__name__}")
+    return value
+
+
+def _parse_member(text: str) -> Member:
+    match = re.fullmatch(r"s(\d{1,9})-(\d{1,9})", text)
+    if match is None:
+        raise ValueError("invalid member name")
+    return Member(int(match[1]), int(match[2]))
+
+
+_FROM_STRING: dict[type, _Decoder] = {
+    Member: _parse_member,
+    SlotSet: SlotSet.parse,
+    Server: Server,
+    Kind: Kind,
+    Role: Role,
+}

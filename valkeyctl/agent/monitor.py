@@ -17,6 +17,10 @@ from valkeyctl.agent.client import Command, ErrorReply, Link, MalformedReply, Re
 from valkeyctl.agent.env import Log
 from valkeyctl.dataplane.candidates import AOF_KINDS, Data
 from valkeyctl.dataplane.cluster import parse
+from valkeyctl.dataplane.model import Address, Endpoint
+from valkeyctl.dataplane.replication import parse as replication_parse
+from valkeyctl.dataplane.replication.model import ServerView
+from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The state of the local server: one immutable record per poll.
@@ -130,6 +134,66 @@ class ServerState:
         return ""
 
 
+@dataclass(frozen=True)
+class DatasetState(ServerState):
+    """The result of one successful poll of a replication group's server.
+
+    Attributes:
+        announces: The value of `replica-announce-ip`, or "" if it is not set.
+        least_replicas: The value of `min-replicas-to-write`.
+    """
+
+    announces: str = ""
+    least_replicas: int = 0
+
+    @cached_property
+    def upstream(self) -> Address | None:
+        """Return the address that a replica is configured to replicate, or None for a primary."""
+        host, port = self.facts.get("master_host", ""), self.facts.get("master_port", "")
+        return Address(host, int(port)) if self.is_replica and host and port.isdigit() else None
+
+    @property
+    def is_primary(self) -> bool:
+        """Return whether the server reports the primary role."""
+        return self.facts.get("role") == "master"
+
+    @cached_property
+    def holds_keys(self) -> bool:
+        """Return whether any database has a key."""
+        return any(replication_parse.is_database(name) for name in self.facts)
+
+    @property
+    def linked(self) -> bool:
+        """Return whether the server is a replica whose link is up, with no full sync in progress."""
+        return self.link_up and self.facts.get("master_sync_in_progress") == "0"
+
+    @property
+    def priority(self) -> int:
+        """Return `replica-priority`. Sentinels prefer lower values, and never promote a replica with 0."""
+        return int(self.facts.get("slave_priority") or DEFAULT_PRIORITY)
+
+    @property
+    def is_candidate(self) -> bool:
+        """Return whether Sentinels may promote this replica. Replicas start with priority 0 (`sentinel_rules`)."""
+        return self.is_replica and self.priority != 0
+
+    @property
+    def not_ready(self) -> str:  # type: ignore[override] - not cached: read once per poll
+        """Return why the server is not ready, or "" for a primary or an in-sync replica."""
+        if self.is_primary or self.linked:
+            return ""
+        return "is a replica that is not yet in sync" if self.link_up else "is a replica without its primary"
+
+    def view(self, endpoint: Endpoint) -> ServerView:
+        """Convert the state to a `ServerView`. Raises ValueError, KeyError or IndexError for malformed `INFO`."""
+        return replication_parse.server_view(endpoint, self.info, [b"replica-announce-ip", self.announces.encode()])
+
+
+def of_dataset(state: ServerState) -> DatasetState | None:
+    """Return the state as a `DatasetState`, or None if the server is not serving."""
+    return state if isinstance(state, DatasetState) else None
+
+
 def is_without_its_shard(nodes: bytes, pod: str) -> bool:
     """Return whether the server has yet to become a replica: it is a slotless primary, and its shard has a slot owner.
 
@@ -154,6 +218,8 @@ def is_numbered(name: str, what: str) -> bool:
 
 AT_REST_S = 1.0
 """Seconds between polls of a healthy server."""
+REPLICATION_IDLE_S = 0.5
+"""Seconds between polls outside cluster mode: half the time that clients may wait after a switchover."""
 IN_MOTION_S = 0.1
 """Seconds between polls or connection attempts while the server is starting or not ready."""
 MOTION_S = 30.0
@@ -184,6 +250,33 @@ def _read_cluster_replies(state: ServerState, replies: Sequence[Reply]) -> Serve
 
 
 CLUSTER_LOOK = PollQuery(tuple(parse.OBSERVATION), _read_cluster_replies)
+
+
+def _read_replication_replies(state: ServerState, replies: Sequence[Reply]) -> ServerState:
+    info, *settings = replies
+    announces, min_replicas = (_setting(reply) for reply in settings)
+    if not min_replicas.isdigit():
+        raise MalformedReply(f"{min_replicas!r} replicas to write")
+    return DatasetState(
+        state.number,
+        state.phase,
+        state.at,
+        state.since,
+        info=text_of(info),
+        announces=announces,
+        least_replicas=int(min_replicas),
+    )
+
+
+def _setting(reply: Reply) -> str:
+    if not isinstance(reply, list) or len(reply) != 2:
+        raise MalformedReply("a setting with another number of values than one")
+    return text_of(reply[1]).decode(errors="replace")
+
+
+DATASET_LOOK = PollQuery(
+    (*replication_parse.OBSERVATION, replication_parse.LEAST_REPLICAS), _read_replication_replies, REPLICATION_IDLE_S
+)
 
 
 class Watch:

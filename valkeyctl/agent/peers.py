@@ -10,13 +10,13 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 from valkeyctl.agent import http
 from valkeyctl.agent.client import Secure
 from valkeyctl.agent.config.files import read_together
 from valkeyctl.agent.env import Environment, Log
-from valkeyctl.agent.member_status import Server
+from valkeyctl.agent.member_status import MemberStatus, Server
 from valkeyctl.dataplane.model import Member
 
 if TYPE_CHECKING:
@@ -64,52 +64,34 @@ _MAX_SIGNATURES = 8
 """The maximum number of signatures that are checked per message."""
 
 
-class Spoken(Protocol):
-    """A member status that can be sent over the peer API."""
-
-    @property
-    def member(self) -> Member:
-        """Return the member that the status describes."""
-        ...
-
-    def encode(self) -> bytes:
-        """Serialize the status."""
-        ...
-
-
-Said = TypeVar("Said", bound=Spoken)
-
-
 class NotOurs(Exception):  # noqa: N818
     """An error raised for a message that is invalid, not signed by this instance, or addressed to another member."""
 
 
 @dataclass(frozen=True)
-class PeerApi(Generic[Said]):
+class PeerApi:
     """The signer and verifier of one agent's peer API messages.
 
     Attributes:
         passwords: Returns all passwords known to this Pod. A message is signed with each, because during a rotation
             some agents have the new password while others, such as those whose server is down, have only the old.
-        decode: Parses a peer's status. Raises ValueError if the status is invalid.
         path: The HTTP path of the requests.
         topic: A prefix that is included in the signature, so that a message is valid for one endpoint only.
     """
 
     environment: Environment
     passwords: Callable[[], tuple[bytes, ...]]
-    decode: Callable[[bytes], Said]
     path: str = PATH
     topic: str = ""
 
-    def question(self, to: Member, nonce: str, own: Said) -> http.Request:
+    def question(self, to: Member, nonce: str, own: MemberStatus) -> http.Request:
         """Build a request that sends the local status `own` to the member `to`. Raises NotOurs without a password."""
         body = own.encode()
         signed = self._sign("question", str(self.environment.member), str(to), nonce, body)
         headers = {_FROM: str(self.environment.member), _NONCE: nonce, _SIGNATURE: signed}
         return http.Request("POST", self.path, {"host": self.environment.host_of(to), **headers}, body)
 
-    def read_question(self, asked: http.Request) -> tuple[Said, str]:
+    def read_question(self, asked: http.Request) -> tuple[MemberStatus, str]:
         """Verify a request, and return the sender's status and the nonce for the response. Raises NotOurs.
 
         The request may be a replay. The only action that it may trigger is a request back to the sender.
@@ -121,13 +103,13 @@ class PeerApi(Generic[Said]):
         self._check("question", sender, str(self.environment.member), nonce, asked)
         return self._decode_status(asked.body, sender), nonce
 
-    def answer(self, to: Member, nonce: str, own: Said) -> http.Response:
+    def answer(self, to: Member, nonce: str, own: MemberStatus) -> http.Response:
         """Build the signed response with the local status `own`. Raises NotOurs without a password."""
         body = own.encode()
         signed = self._sign("answer", str(self.environment.member), str(to), nonce, body)
         return http.Response(200, body, {_SIGNATURE: signed, "Content-Type": "application/json"})
 
-    def read_answer(self, sender: Member, nonce: str, answered: http.Response) -> Said:
+    def read_answer(self, sender: Member, nonce: str, answered: http.Response) -> MemberStatus:
         """Verify a response and return the status of `sender`. Raises NotOurs."""
         if answered.status != 200:
             raise NotOurs(f"answered {answered.status}")
@@ -157,9 +139,9 @@ class PeerApi(Generic[Said]):
         if not any(same(given, valid) for given in signed for valid in expected):
             raise NotOurs("not signed with this instance's key")
 
-    def _decode_status(self, body: bytes, sender: str) -> Said:
+    def _decode_status(self, body: bytes, sender: str) -> MemberStatus:
         try:
-            status = self.decode(body)
+            status = MemberStatus.decode(body)
         except ValueError as error:
             raise NotOurs(f"not a tale: {error}") from error
         if str(status.member) != sender:
@@ -206,11 +188,11 @@ MISSING_S = 5.0
 """Seconds for which a member counts as missing after an unanswered request."""
 
 
-class Peers(Generic[Said]):
+class Peers:
     """A client that queries the agents of the other members. Thread-safe."""
 
     def __init__(
-        self, environment: Environment, letters: PeerApi[Said], own_tale: Callable[[], Said], log: Log
+        self, environment: Environment, letters: PeerApi, own_tale: Callable[[], MemberStatus], log: Log
     ) -> None:
         """Create the client. `letters` signs the messages, and `own_tale` returns the status sent with each request."""
         self._environment = environment
@@ -245,7 +227,7 @@ class Peers(Generic[Said]):
             self._known |= {member: address for member, address in table.items() if self._table.get(member) != address}
             self._table = table
 
-    def ask(self, members: Iterable[Member], timeout_s: float) -> Mapping[Member, Said]:
+    def ask(self, members: Iterable[Member], timeout_s: float) -> Mapping[Member, MemberStatus]:
         """Query the members concurrently, and return the statuses that arrive within `timeout_s` seconds.
 
         A response without a valid signature is dropped, because the address may now belong to another Pod.
@@ -268,11 +250,11 @@ class Peers(Generic[Said]):
 
     def _send_requests(
         self, known: Mapping[Member, str], members: Sequence[Member], timeout_s: float
-    ) -> dict[Member, Said]:
+    ) -> dict[Member, MemberStatus]:
         if not members:
             return {}
         status, nonce, port = self._local_status(), new_nonce(), self._environment.agent_port
-        statuses: dict[Member, Said] = {}
+        statuses: dict[Member, MemberStatus] = {}
         try:
             requests = {peer: ((known[peer], port), self._peer_api.question(peer, nonce, status)) for peer in members}
         except NotOurs as error:
@@ -334,14 +316,7 @@ SILENT_S = 15.0
 Told = TypeVar("Told")
 
 
-class _StatusSource(Protocol):
-    @property
-    def server(self) -> Server:
-        """Return the state of the member's server."""
-        ...
-
-
-def loads(tale: _StatusSource) -> bool:
+def loads(tale: MemberStatus) -> bool:
     """Return whether the member's server is loading its dataset, or is about to."""
     return tale.server is Server.LOADING
 

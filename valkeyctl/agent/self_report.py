@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import threading
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 from valkeyctl.agent.config.files import BASE, LIVE, AppliedConfig, read_together
@@ -22,13 +24,14 @@ from valkeyctl.agent.datadir import (
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.cluster_startup import RULES, Rules
 from valkeyctl.agent.member_status import MemberStatus, Server
-from valkeyctl.agent.monitor import Phase, ReplicaOffsets, ServerState, Watch
+from valkeyctl.agent.monitor import DatasetState, Phase, ReplicaOffsets, ServerState, Watch
 from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.info import directive
-from valkeyctl.dataplane.model import Endpoint
+from valkeyctl.dataplane.model import Address, Endpoint, Member
+from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.slots import SlotSet
-from valkeyctl.dataplane.view import NodeView, Role
+from valkeyctl.dataplane.view import Role
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The files that the last server left, and those that the next server will start with.
@@ -131,33 +134,40 @@ DISK_S = 0.5
 """Seconds for which a status read from disk is cached, unless the server's phase changes."""
 
 
-class StatusReporter:
-    """The builder of the local `MemberStatus`. Thread-safe."""
+class StatusReporter(ABC):
+    """The builder of the local `MemberStatus`. A subclass adds the section of its topology. Thread-safe.
+
+    Attributes:
+        wants_to_stop: Whether the server is about to stop. Set by the preStop hook, and cleared by the next start.
+    """
+
+    _UNREADABLE_DATA: Data
+    """The data to report in place of that on a disk that cannot be read."""
 
     def __init__(
-        self, environment: Environment, watch: Watch, disk: Callable[[], MemberStatus], held: Callable[[], bool]
+        self, endpoint: Endpoint, watch: Watch, disk: Callable[[], MemberStatus], held: Callable[[], bool]
     ) -> None:
         """Create the reporter. `disk` reads the status from disk, and `held` returns `MemberStatus.held`."""
-        env = environment
-        self._endpoint = Endpoint(env.member, env.pod, env.host, env.address, env.client_port, env.bus_port)
-        self._member_named = env.member_named
+        self.endpoint = endpoint
+        self.wants_to_stop = False
         self._watch = watch
         self._disk = disk
         self._held = held
         self._lock = threading.Lock()
         self._disk_cache: tuple[float, int, MemberStatus] | None = None
         self._phase_changes = 0
-        self._phase: Phase | None = None
+        self._phase = Phase.DOWN
         self._last_serving: ServerState | None = None
         self._replica_offsets = ReplicaOffsets()
         self._loaded: Data | None = None
-        self._primary_id = ""
         self._synced: bool | None = None
         self._has_replicated = False
 
     def note(self, state: ServerState) -> None:
         """Record the parts of a poll that later statuses depend on. Call it with every poll."""
         if state.phase is not self._phase:
+            if self._phase is Phase.DOWN:
+                self._on_server_start()
             self._phase, self._phase_changes = state.phase, self._phase_changes + 1
         if state.serving:
             self._replica_offsets.note(state)
@@ -168,12 +178,24 @@ class StatusReporter:
             self._loaded, self._has_replicated = None, False
             return
         if self._loaded is None:
-            # First poll of this server process: record the data that it loads.
-            self._loaded = self._data_on_disk()
+            # Record the data that this server process loads. After a read error, the next poll retries.
+            with suppress(OSError, Unreadable):
+                self._loaded = self._data_on_disk()
         if state.phase is Phase.LOADING and self._has_replicated:
             self._synced = False
         elif state.serving:
-            self._note_link(state)
+            self._record_upstream(state)
+            if state.facts.get("master_sync_in_progress") == "1":
+                self._synced = False
+            elif state.link_up:
+                self._synced = self._has_replicated = True
+
+    @property
+    def loaded(self) -> Data:
+        """Return the data that the server loaded from disk, or no data once its memory has diverged from that."""
+        if self._has_replicated:
+            return Data()
+        return self._UNREADABLE_DATA if self._loaded is None else self._loaded
 
     def missed_some(self) -> None:
         """Mark this replica as out of sync, because its primary kept running without it."""
@@ -193,47 +215,36 @@ class StatusReporter:
         return replace(self._status_from(state), knows_asker=_knows(state, asker.node_id, asked_at))
 
     def or_nothing(self) -> MemberStatus:
-        """Return the status, or a placeholder with unknown data if it cannot be built. Used in requests to peers."""
+        """Return the status, or a placeholder if it cannot be built. Used in requests to peers."""
         try:
             return self.now()
-        except (OSError, ValueError, KeyError, IndexError):  # A disk error or a malformed node table.
-            return MemberStatus(self._endpoint.member, server=Server.LOADING, data=Data(Kind.UNKNOWN))
+        except (OSError, ValueError, KeyError, IndexError):  # A disk error or a malformed reply.
+            return MemberStatus(self.endpoint.member, Server.LOADING, data=self._UNREADABLE_DATA)
 
     def _status_from(self, state: ServerState) -> MemberStatus:
-        if state.serving:
-            return self._live(self._view(state))
-        silent = state.phase is Phase.SILENT and time.monotonic() - state.since > FROZEN_S
-        held = state.phase is Phase.DOWN and self._held()
-        server = Server.DOWN if held or silent else Server.LOADING
-        on_disk = self._from_disk()
-        # Until a restarted agent has polled, the phase is DOWN even if a previously permitted server is running.
-        phase_known = state.number > 0 or held
-        data = on_disk.data if phase_known and state.phase in (Phase.DOWN, Phase.LOADING) else self._in_memory()
-        synced = self._synced if on_disk.role is Role.REPLICA else None
-        return replace(on_disk, server=server, held=held, data=self._replica_offsets.placed(data), synced=synced)
+        status = self._serving(state) if state.serving else self._not_serving(state)
+        synced = self._synced if status.role is Role.REPLICA else None
+        return replace(status, synced=synced, wants_to_stop=self.wants_to_stop)
 
-    def _in_memory(self) -> Data:
+    def _not_serving(self, state: ServerState) -> MemberStatus:
+        frozen = state.phase is Phase.SILENT and time.monotonic() - state.since > FROZEN_S
+        held = state.phase is Phase.DOWN and self._held()
+        # Until a restarted agent has polled, the phase is DOWN even if a previously permitted server is running.
+        on_disk = state.phase in (Phase.DOWN, Phase.LOADING) and (state.number > 0 or held)
+        return replace(
+            self._without_server(),
+            server=Server.DOWN if held or frozen else Server.LOADING,
+            held=held,
+            data=self._data_on_disk() if on_disk else self._data_in_memory(),
+        )
+
+    def _data_in_memory(self) -> Data:
         """Return the last reported data of an unresponsive server, whose memory is ahead of its disk."""
         last = self._last_serving
-        return Data(Kind.UNKNOWN) if last is None else self._live_data(self._view(last))
+        return Data(Kind.UNKNOWN) if last is None else self._serving(last).data
 
-    def _view(self, state: ServerState) -> NodeView:
-        return parse.node_view(self._endpoint, (state.nodes, state.cluster_info, state.info))
-
-    def _note_link(self, state: ServerState) -> None:
-        if state.primary_id != self._primary_id:
-            self._primary_id, self._synced = state.primary_id, None
-        if state.facts.get("master_sync_in_progress") == "1":
-            self._synced = False
-        elif state.link_up:
-            self._synced = self._has_replicated = True
-
-    def _data_on_disk(self) -> Data | None:
-        """Return the data on disk, or None on a read error, in which case the next poll retries."""
-        try:
-            return self._from_disk().data
-        except (OSError, Unreadable):
-            return None
+    def _data_on_disk(self) -> Data:
+        return self._replica_offsets.placed(self._from_disk().data)
 
     def _from_disk(self) -> MemberStatus:
         with self._lock:
@@ -242,29 +253,150 @@ class StatusReporter:
                 self._disk_cache = (now, changes, self._disk())
             return self._disk_cache[2]
 
-    def _live(self, node: NodeView) -> MemberStatus:
+    def _on_server_start(self) -> None:
+        """Reset the state that applied to the previous server process."""
+        self.wants_to_stop = False
+
+    @abstractmethod
+    def _serving(self, state: ServerState) -> MemberStatus:
+        """Return the role, the data and the topology's section for a server that is serving."""
+
+    @abstractmethod
+    def _without_server(self) -> MemberStatus:
+        """Return the role and the topology's section for a server that is not serving."""
+
+    @abstractmethod
+    def _record_upstream(self, state: ServerState) -> None:
+        """Reset `_synced` if the server, which is serving, has changed its primary."""
+
+
+class ClusterStatusReporter(StatusReporter):
+    """The `StatusReporter` of a cluster member, which reports its node table."""
+
+    _UNREADABLE_DATA = Data(Kind.UNKNOWN)
+
+    def __init__(
+        self, environment: Environment, watch: Watch, disk: Callable[[], MemberStatus], held: Callable[[], bool]
+    ) -> None:
+        """Create the reporter; see `StatusReporter`."""
+        env = environment
+        endpoint = Endpoint(env.member, env.pod, env.host, env.address, env.client_port, env.bus_port)
+        super().__init__(endpoint, watch, disk, held)
+        self._member_named = env.member_named
+        self._primary_id = ""
+
+    def _serving(self, state: ServerState) -> MemberStatus:
+        node = parse.node_view(self.endpoint, (state.nodes, state.cluster_info, state.info))
         peers = [peer for peer in node.peers.values() if not peer.handshake]
+        # A replica that has not synced since it started has only the data that it loaded.
+        never_synced = node.link is not None and not node.link.was_up and not self._has_replicated
         return MemberStatus(
             member=node.member,
             server=Server.UP,
-            node_id=node.node_id,
             role=node.role,
+            data=self.loaded if never_synced else Data(Kind.LIVE, node.replication_id, node.offset),
+            node_id=node.node_id,
             primary_id=node.primary_id,
             slots=node.slots,
             importing=SlotSet.of(node.importing),
             config_epoch=node.config_epoch,
             current_epoch=node.current_epoch,
-            data=self._live_data(node),
-            synced=self._synced if node.role is Role.REPLICA else None,
             owners=owners(node.primary_id, peers, self._member_named),
             followers=followers(node.primary_id or node.node_id, peers, self._member_named),
         )
 
-    def _live_data(self, node: NodeView) -> Data:
-        if node.link is not None and not node.link.was_up and not self._has_replicated:
-            # The replica has not synced since it started, so it has only the data that it loaded.
-            return self._loaded or Data(Kind.UNKNOWN)
-        return Data(Kind.LIVE, node.replication_id, node.offset)
+    def _without_server(self) -> MemberStatus:
+        return self._from_disk()
+
+    def _record_upstream(self, state: ServerState) -> None:
+        if state.primary_id != self._primary_id:
+            self._primary_id, self._synced = state.primary_id, None
+
+
+class ReplicationStatusReporter(StatusReporter):
+    """The `StatusReporter` of a replication group's member."""
+
+    # The Sentinel rules also rank the local status. Unknown data would rank above that of every peer.
+    _UNREADABLE_DATA = Data()
+
+    def __init__(
+        self,
+        environment: Environment,
+        watch: Watch,
+        disk: Callable[[], Data],
+        *,
+        held: Callable[[], bool],
+        primary: Callable[[], Member | None],
+        member_at: Callable[[str], Member | None],
+    ) -> None:
+        """Create the reporter.
+
+        Args:
+            disk: Reads the data that a stopped server left.
+            held: Returns whether no server is running and none may start yet.
+            primary: Returns the primary according to the failover mode.
+            member_at: Maps a host name or IP address to its member.
+        """
+        env = environment
+        endpoint = Endpoint(env.member, env.pod, env.host, env.address, env.client_port)
+        super().__init__(endpoint, watch, lambda: MemberStatus(env.member, data=disk()), held)
+        self._primary = primary
+        self._member_at = member_at
+        self._upstream: Address | None = None
+        self._was_primary = False
+
+    def _serving(self, state: ServerState) -> MemberStatus:
+        live = _replication_state(state)
+        server = live.view(self.endpoint)
+        return MemberStatus(
+            member=server.member,
+            server=Server.UP,
+            role=server.role,
+            data=self._live_data(server),
+            upstream=None if server.upstream is None else self._member_at(server.upstream.host),
+            linked=server.linked,
+            second_id=server.history.second_id,
+            second_end=server.history.second_end,
+            established=server.established,
+            run_id=server.run_id,
+            uptime_s=server.uptime_s,
+            candidate=live.is_candidate,
+            primary=self._primary(),
+        )
+
+    def _without_server(self) -> MemberStatus:
+        return MemberStatus(self.endpoint.member, role=Role.REPLICA, primary=self._primary())
+
+    def _on_server_start(self) -> None:
+        super()._on_server_start()
+        self._was_primary = False
+
+    def _record_upstream(self, state: ServerState) -> None:
+        live = _replication_state(state)
+        if live.is_primary:
+            # A primary accepts writes, so its data may differ from what it loaded.
+            self._upstream, self._synced, self._has_replicated, self._was_primary = None, None, True, True
+            return
+        if live.upstream != self._upstream:
+            # A demoted primary lacks the writes that its successor has accepted.
+            self._upstream, self._synced = live.upstream, False if self._was_primary else None
+        if live.linked:
+            self._was_primary = False
+
+    def _live_data(self, server: ServerView) -> Data:
+        history = server.history
+        if server.role is Role.REPLICA and not server.was_linked and not self._has_replicated:
+            # The server has neither synced nor been the primary since it started, so it has only the data it loaded.
+            loaded = self.loaded
+            if loaded.kind is Kind.SNAPSHOT and server.placed:
+                return Data(loaded.kind, history.replication_id, history.offset, loaded.written_at)
+            return loaded
+        return Data(Kind.LIVE, history.replication_id, history.offset)
+
+
+def _replication_state(state: ServerState) -> DatasetState:
+    assert isinstance(state, DatasetState)  # noqa: S101 - the poll of a serving server outside cluster mode
+    return state
 
 
 def _knows(state: ServerState, node_id: str, asked_at: float) -> bool | None:

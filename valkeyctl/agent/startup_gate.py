@@ -302,9 +302,7 @@ class StartupGate:
             self._died_at = state.number
             self._channel.knock()
 
-    def run(
-        self, telling: StatusReporter, peers: Peers[MemberStatus], stopping: threading.Event, beat: Callable[[], None]
-    ) -> None:
+    def run(self, telling: StatusReporter, peers: Peers, stopping: threading.Event, beat: Callable[[], None]) -> None:
         """Handle start requests until `stopping` is set."""
         while not stopping.is_set():
             beat()
@@ -317,7 +315,7 @@ class StartupGate:
                 self._channel.ring()  # The previous agent may have exited before it woke the script.
             self._channel.wait(AT_REST_S)
 
-    def _notify_replicas(self, telling: StatusReporter, peers: Peers[MemberStatus]) -> None:
+    def _notify_replicas(self, telling: StatusReporter, peers: Peers) -> None:
         """Notify the replicas as soon as the local primary has exited, so that one of them can take over."""
         died_at, self._died_at = self._died_at, None
         if died_at is None:
@@ -331,7 +329,7 @@ class StartupGate:
         self,
         token: str,
         telling: StatusReporter,
-        peers: Peers[MemberStatus],
+        peers: Peers,
         stopping: threading.Event,
         beat: Callable[[], None],
     ) -> None:
@@ -366,7 +364,7 @@ class StartupGate:
     def _evaluate(
         self,
         telling: StatusReporter,
-        peers: Peers[MemberStatus],
+        peers: Peers,
         heard: dict[Member, tuple[float, MemberStatus]],
         waited_s: float,
     ) -> Start | Hold:
@@ -393,7 +391,7 @@ class StartupGate:
         return self._attempts.revised(verdict, me, statuses) if isinstance(verdict, Start) else verdict
 
     def _query_peers(
-        self, me: MemberStatus, peers: Peers[MemberStatus], heard: dict[Member, tuple[float, MemberStatus]]
+        self, me: MemberStatus, peers: Peers, heard: dict[Member, tuple[float, MemberStatus]]
     ) -> Mapping[Member, MemberStatus]:
         """Query the relevant peers, update the cache `heard`, and return the statuses that are still valid.
 

@@ -27,8 +27,8 @@ def place(member: Member, address: str, instance: str = "t", namespace: str = "n
     return Environment(pod, namespace, instance, address, host, member, agent_port=PORT)
 
 
-def letters_of(member: Member, *passwords: bytes, instance: str = "t") -> PeerApi[MemberStatus]:
-    return PeerApi(place(member, "127.0.0.1", instance), lambda: passwords, MemberStatus.decode)
+def letters_of(member: Member, *passwords: bytes, instance: str = "t") -> PeerApi:
+    return PeerApi(place(member, "127.0.0.1", instance), lambda: passwords)
 
 
 NONCE = agent_peers.new_nonce()
@@ -76,7 +76,7 @@ def test_a_letter_to_another_member_is_not_ours() -> None:
 @pytest.mark.parametrize(
     "changed",
     [
-        lambda m: replace(m, body=m.body.replace(b'"held":false', b'"held":true')),
+        lambda m: replace(m, body=m.body.replace(b'"held":true', b'"held":false')),
         lambda m: replace(m, headers={**m.headers, "valkeyctl-nonce": agent_peers.new_nonce()}),
         lambda m: replace(m, headers={**m.headers, "valkeyctl-from": str(THIRD)}),
         lambda m: replace(m, headers={**m.headers, "valkeyctl-signature": ""}),
@@ -86,7 +86,7 @@ def test_a_letter_to_another_member_is_not_ours() -> None:
 )
 def test_a_changed_question_is_refused(changed: Callable[[http.Request], http.Request]) -> None:
     one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
-    question = one.question(OTHER, NONCE, MemberStatus(ONE))
+    question = one.question(OTHER, NONCE, MemberStatus(ONE, held=True))
     other.read_question(question)
     with pytest.raises(NotOurs):
         other.read_question(changed(question))
@@ -147,7 +147,7 @@ def answering() -> Iterator[Callable[[PeerApi, str, MemberStatus], None]]:
         one.thread.join(10)
 
 
-def peers(log: io.StringIO) -> Peers[MemberStatus]:
+def peers(log: io.StringIO) -> Peers:
     return Peers(place(ONE, "127.9.0.1"), letters_of(ONE, b"secret"), lambda: MemberStatus(ONE), Log(to=log))
 
 

@@ -11,7 +11,7 @@ from tests.unit.agent.fakes import ONE, ONE_ID, OTHER, OTHER_ID, PlayedWatch, pl
 from valkeyctl.agent.datadir import Unreadable
 from valkeyctl.agent.member_status import MemberStatus, Server
 from valkeyctl.agent.monitor import Phase, ServerState
-from valkeyctl.agent.self_report import FROZEN_S, StatusReporter
+from valkeyctl.agent.self_report import FROZEN_S, ClusterStatusReporter
 from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import SlotSet
@@ -39,7 +39,7 @@ class Member0:
             ONE, node_id=ONE_ID, role=Role.REPLICA, primary_id=OTHER_ID, data=LOADED
         )
         self.held = True
-        self.telling = StatusReporter(place(folder), self.watch, self._read, lambda: self.held)  # type: ignore[arg-type]
+        self.telling = ClusterStatusReporter(place(folder), self.watch, self._read, lambda: self.held)  # type: ignore[arg-type]
 
     def _read(self) -> MemberStatus:
         if isinstance(self.disk, Exception):

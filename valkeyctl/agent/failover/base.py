@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
-from valkeyctl.agent.replication.member_status import ReplicationMemberStatus
+from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.dataplane.candidates import Kind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.desired_state import DeclaredDataset
@@ -18,7 +18,7 @@ from valkeyctl.kube.desired_state import DeclaredDataset
 # There are three modes: manual (the `replica` topology without automatic failover), Lease (`replica` with automatic
 # failover) and Sentinel (the `failover` topology).
 
-Told = Mapping[Member, ReplicationMemberStatus]
+Told = Mapping[Member, MemberStatus]
 """The latest status of each peer that answered. No status is older than a second."""
 
 
@@ -79,7 +79,7 @@ class FailoverMode(Protocol):
         """
         ...
 
-    def start_as(self, me: ReplicationMemberStatus, told: Told, waited_s: float) -> StartAs | Wait:
+    def start_as(self, me: MemberStatus, told: Told, waited_s: float) -> StartAs | Wait:
         """Decide whether the stopped local server may start, and in which role.
 
         `waited_s` is the number of seconds since the start was requested. The server starts writable only if no other
@@ -116,7 +116,7 @@ HEARD_S = 1.0
 
 
 def start_as(  # noqa: PLR0911  (one return per case)
-    declared: DeclaredDataset | None, me: ReplicationMemberStatus, told: Told, waited_s: float, *, followed: bool
+    declared: DeclaredDataset | None, me: MemberStatus, told: Told, waited_s: float, *, followed: bool
 ) -> StartAs | Wait:
     """Decide how a server starts in manual mode. Pure.
 
@@ -143,7 +143,7 @@ def start_as(  # noqa: PLR0911  (one return per case)
     return StartAs("nobody tells of a primary")
 
 
-def _start_single_member(declared: DeclaredDataset, me: ReplicationMemberStatus) -> StartAs:
+def _start_single_member(declared: DeclaredDataset, me: MemberStatus) -> StartAs:
     """Start the only member as the primary, unless its persistent volume has lost its data."""
     if declared.persistent and me.data.kind is Kind.NOTHING:
         return StartAs("its disk is empty, and it has had data")
@@ -180,7 +180,7 @@ class ManualMode:
         del since
         return False
 
-    def start_as(self, me: ReplicationMemberStatus, told: Told, waited_s: float) -> StartAs | Wait:
+    def start_as(self, me: MemberStatus, told: Told, waited_s: float) -> StartAs | Wait:
         """Apply the module's `start_as` to the current desired state."""
         return start_as(self._declared(), me, told, waited_s, followed=self._followed())
 

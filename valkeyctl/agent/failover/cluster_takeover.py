@@ -253,7 +253,7 @@ class Promotion:
         self,
         watch: Watch,
         telling: StatusReporter,
-        peers: Peers[MemberStatus],
+        peers: Peers,
         log: Log,
         *,
         connect: Callable[[], Link],

@@ -22,16 +22,12 @@ from valkeyctl.agent.failover import sentinel_client
 from valkeyctl.agent.failover.base import StartAs, Told, Wait
 from valkeyctl.agent.failover.sentinel_client import Failovers, SentinelAddresses, SentinelQuorum
 from valkeyctl.agent.failover.sentinel_rules import StartupState, is_hopeless, may_replace, start_as
-from valkeyctl.agent.monitor import Watch
+from valkeyctl.agent.member_status import MemberStatus
+from valkeyctl.agent.monitor import DatasetState, Watch, of_dataset
 from valkeyctl.agent.peers import Peers, RecentStatusCache, loads, secure
 from valkeyctl.agent.replication.desired_state import DesiredStateCache
-from valkeyctl.agent.replication.member_status import (
-    DatasetState,
-    ReplicationMemberStatus,
-    ReplicationStatusReporter,
-    of_dataset,
-)
 from valkeyctl.agent.replication.prestop import in_sync
+from valkeyctl.agent.self_report import ReplicationStatusReporter
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY, asks_another
 from valkeyctl.kube.desired_state import DeclaredSentinels
@@ -58,7 +54,7 @@ class Parts:
     environment: Environment
     watch: Watch
     telling: ReplicationStatusReporter
-    peers: Peers[ReplicationMemberStatus]
+    peers: Peers
     known: DesiredStateCache
     log: Log
     own_server: Callable[[], Link]
@@ -80,7 +76,7 @@ class SentinelMode:
         self._unsettled_since: float | None = None
         self._leaderless_since: float | None = None
         self._deprioritized_since: float | None = None
-        self._recent = RecentStatusCache[ReplicationMemberStatus](loads)
+        self._recent = RecentStatusCache[MemberStatus](loads)
         self._last_message = ""
         self._led_by: int | None = None
         self._mounted: tuple[bytes, ...] = ()
@@ -158,7 +154,7 @@ class SentinelMode:
         quorum = self.ask(by_any=False)
         return quorum.size > 0 and len(quorum.words) == quorum.size
 
-    def start_as(self, me: ReplicationMemberStatus, told: Told, waited_s: float) -> StartAs | Wait:
+    def start_as(self, me: MemberStatus, told: Told, waited_s: float) -> StartAs | Wait:
         """Query the Sentinels, abort a stuck failover, and apply `sentinel_rules.start_as`."""
         state = self._startup_state(me, told, waited_s, self.ask())
         if self._sentinel_spec is not None:
@@ -335,9 +331,7 @@ class SentinelMode:
         current = self._startup_state(self._parts.telling.or_nothing(), statuses, waited_s, found)
         return current, replace(current, told=self._recent.added_to(statuses))
 
-    def _startup_state(
-        self, me: ReplicationMemberStatus, told: Told, waited_s: float, found: SentinelQuorum
-    ) -> StartupState:
+    def _startup_state(self, me: MemberStatus, told: Told, waited_s: float, found: SentinelQuorum) -> StartupState:
         declared = self._parts.known.declared
         timing = {} if self._sentinel_spec is None else {"down_after_s": self._sentinel_spec.down_after_ms / 1000}
         return StartupState(

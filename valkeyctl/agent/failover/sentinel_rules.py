@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from valkeyctl.agent.failover.base import StartAs, Told, Wait
 from valkeyctl.agent.failover.cluster_startup import Rules
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum
-from valkeyctl.agent.replication.member_status import ReplicationMemberStatus
+from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.dataplane.candidates import CandidateRanking, Kind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import majority
@@ -49,7 +49,7 @@ class StartupState:
         down_after_s: The Sentinels' `down-after-milliseconds`, in seconds.
     """
 
-    me: ReplicationMemberStatus
+    me: MemberStatus
     told: Told
     council: SentinelQuorum
     named: Member | None
@@ -202,7 +202,7 @@ def _wait(s: StartupState, until_s: float, why: str) -> StartAs | Wait:
     return Wait(why, until_s) if s.waited_s < until_s else StartAs(why, warning=True)
 
 
-def _ahead(s: StartupState) -> list[ReplicationMemberStatus]:
+def _ahead(s: StartupState) -> list[MemberStatus]:
     """Return the members with newer data than this one has or would load, except those that are stopping."""
     ranking = _ranking(s)
     return [s.told[m] for m in sorted(s.told) if not s.told[m].wants_to_stop and ranking.is_ahead(s.told[m], s.me)]

@@ -8,9 +8,9 @@ from contextlib import suppress
 
 from valkeyctl.agent.client import Link, MalformedReply
 from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.monitor import DatasetState, of_dataset
 from valkeyctl.agent.peers import Peers
 from valkeyctl.agent.replication.desired_state import DesiredStateCache
-from valkeyctl.agent.replication.member_status import DatasetState, ReplicationMemberStatus, of_dataset
 from valkeyctl.agent.replication.prestop import in_sync
 from valkeyctl.agent.runtime import Runtime
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -223,7 +223,7 @@ class Clients:
         self,
         runtime: Runtime,
         known: DesiredStateCache,
-        peers: Peers[ReplicationMemberStatus],
+        peers: Peers,
         api: Callable[[], Api],
         primary: Callable[[], Member | None],
         *,

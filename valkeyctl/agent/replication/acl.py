@@ -10,8 +10,7 @@ from valkeyctl.agent.client import ErrorReply, Link, MalformedReply
 from valkeyctl.agent.config import acl, render
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.env import Environment, Log
-from valkeyctl.agent.monitor import Watch
-from valkeyctl.agent.replication.member_status import of_dataset
+from valkeyctl.agent.monitor import Watch, of_dataset
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.parse import ANNOUNCED
 

@@ -6,13 +6,12 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.monitor import ServerState
+from valkeyctl.agent.monitor import DatasetState, ServerState, of_dataset
 from valkeyctl.agent.reconcile.health import HealthResult
 from valkeyctl.agent.reconcile.leader import Leader
 from valkeyctl.agent.reconcile.lock import Duty, Held, ReconcileLock
 from valkeyctl.agent.reconcile.outcome import ReconcileResult
 from valkeyctl.agent.reconcile.routing import Clients
-from valkeyctl.agent.replication.member_status import DatasetState, of_dataset
 from valkeyctl.agent.runtime import Runtime
 from valkeyctl.dataplane.candidates import AOF_KINDS
 from valkeyctl.dataplane.model import Endpoint, Member

@@ -14,20 +14,16 @@ from valkeyctl.agent.failover.base import FailoverMode, ManualMode
 from valkeyctl.agent.failover.lease.runner import LeaseFailover
 from valkeyctl.agent.failover.sentinel import Parts, SentinelMode
 from valkeyctl.agent.ipc import IpcChannel
-from valkeyctl.agent.monitor import ServerState
+from valkeyctl.agent.member_status import MemberStatus
+from valkeyctl.agent.monitor import DATASET_LOOK, ServerState, of_dataset
 from valkeyctl.agent.peers import NotOurs, PeerApi, Peers
 from valkeyctl.agent.prestop import LastCopy
 from valkeyctl.agent.replication.acl import ReplicationUserSync, SentinelUserSync
 from valkeyctl.agent.replication.desired_state import DesiredStateCache
-from valkeyctl.agent.replication.member_status import (
-    DATASET_LOOK,
-    ReplicationMemberStatus,
-    ReplicationStatusReporter,
-    of_dataset,
-)
 from valkeyctl.agent.replication.prestop import PreStop, ReplicationSwitchover, SentinelSwitchover, holds_writes
 from valkeyctl.agent.replication.startup_gate import GateContext, ReplicationStartupGate
 from valkeyctl.agent.runtime import Part, Runtime
+from valkeyctl.agent.self_report import ReplicationStatusReporter
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.labels import FAILOVER, REPLICA
@@ -102,7 +98,7 @@ class ReplicationAgent(BaseAgent):
         self._mode_troubles: Callable[[], tuple[str, ...]] = tuple
         self._clients: Clients | None = None
         self.holds = self.gate = ReplicationStartupGate(environment, self.watch, log)
-        self.letters = PeerApi(environment, self.files.passwords, ReplicationMemberStatus.decode)
+        self.letters = PeerApi(environment, self.files.passwords)
         self.others = self.peers = Peers(environment, self.letters, self._local_status, log)
         self.known = DesiredStateCache(environment, self.peers.addresses)
         self.telling = ReplicationStatusReporter(
@@ -173,7 +169,7 @@ class ReplicationAgent(BaseAgent):
             return None
         return decider.primary
 
-    def _local_status(self) -> ReplicationMemberStatus:
+    def _local_status(self) -> MemberStatus:
         return self.telling.or_nothing()
 
     @property
@@ -252,7 +248,7 @@ class ReplicationAgent(BaseAgent):
         except NotOurs as error:
             return http.Response(403, f"{error}\n".encode())
         try:
-            local_status = self.telling.fresh()
+            local_status = self.telling.fresh_for(peer_status)
         except (OSError, Unreadable) as error:
             return http.Response(503, f"there is nothing to tell: {error}\n".encode())
         return self.letters.answer(peer_status.member, nonce, local_status)

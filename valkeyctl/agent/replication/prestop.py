@@ -12,9 +12,8 @@ from typing import TYPE_CHECKING
 from valkeyctl.agent.client import ErrorReply, Link, MalformedReply
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.ipc import IpcChannel
-from valkeyctl.agent.monitor import ServerState, Watch
+from valkeyctl.agent.monitor import ServerState, Watch, of_dataset
 from valkeyctl.agent.replication.desired_state import DesiredStateCache
-from valkeyctl.agent.replication.member_status import of_dataset
 from valkeyctl.dataplane.candidates import (
     Candidate,
     best_first,

@@ -16,9 +16,10 @@ from valkeyctl.agent.datadir import Unreadable
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover.base import FailoverMode, StartAs, Told, Wait
 from valkeyctl.agent.ipc import IpcChannel
+from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.monitor import Phase, ServerState, Watch
 from valkeyctl.agent.peers import Peers, RecentStatusCache, loads
-from valkeyctl.agent.replication.member_status import ReplicationMemberStatus, ReplicationStatusReporter
+from valkeyctl.agent.self_report import ReplicationStatusReporter
 from valkeyctl.dataplane.model import Address, Member
 
 AT_REST_S = 1.0
@@ -42,7 +43,7 @@ class GateContext:
 
     decider: FailoverMode
     telling: ReplicationStatusReporter
-    peers: Peers[ReplicationMemberStatus]
+    peers: Peers
     declared: Callable[[], Collection[Member]]
 
 
@@ -58,7 +59,7 @@ class ReplicationStartupGate:
         # After an agent restart, a previously permitted server may be running or about to start.
         self._permitted = bool(self._channel.answered())
         self._server_seen = False
-        self._recent = RecentStatusCache[ReplicationMemberStatus](loads)
+        self._recent = RecentStatusCache[MemberStatus](loads)
         self._verdict = ""
         self.holding_since: float | None = None
 

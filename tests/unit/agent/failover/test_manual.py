@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.unit.agent.replication.member_statuses import LOG, ME, NOTHING, SECOND, THIRD, down, empty, primary, replica
+from tests.unit.agent.replication_statuses import LOG, ME, NOTHING, SECOND, THIRD, down, empty, primary, replica
 from valkeyctl.agent.failover.base import HEARD_S, StartAs, Told, Wait, start_as
 from valkeyctl.dataplane.candidates import Data
 from valkeyctl.dataplane.model import Member

@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, cast
 
 import pytest
 
-from tests.unit.agent.replication.member_statuses import ME, SECOND, THIRD
+from tests.unit.agent.replication_statuses import ME, SECOND, THIRD
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover import sentinel
 from valkeyctl.agent.failover.sentinel import SentinelMode
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum, SentinelReply
-from valkeyctl.agent.member_status import Server
-from valkeyctl.agent.monitor import Phase
-from valkeyctl.agent.replication.member_status import DatasetState, ReplicationMemberStatus
+from valkeyctl.agent.member_status import MemberStatus, Server
+from valkeyctl.agent.monitor import DatasetState, Phase
 from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Address
+from valkeyctl.dataplane.view import Role
 
 if TYPE_CHECKING:
     from valkeyctl.agent.failover.sentinel import Parts
@@ -29,7 +29,7 @@ def test_one_answer_that_does_not_come_is_no_leave_to_be_promoted_with_older_dat
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The primary's machine is lost, and a replica reads the newest data from its disk, which takes long."""
-    loading = {THIRD: ReplicationMemberStatus(THIRD, Server.LOADING, data=NEWER)}
+    loading = {THIRD: MemberStatus(THIRD, Server.LOADING, data=NEWER, role=Role.REPLICA)}
     told = dict(loading)
     known = SimpleNamespace(
         declared=SimpleNamespace(formed=True, persistent=True, sentinels=None),
@@ -40,7 +40,7 @@ def test_one_answer_that_does_not_come_is_no_leave_to_be_promoted_with_older_dat
     parts = SimpleNamespace(
         known=known,
         peers=SimpleNamespace(ask=lambda _members, _timeout_s: dict(told)),
-        telling=SimpleNamespace(or_nothing=lambda: ReplicationMemberStatus(ME, Server.UP, data=OLDER)),
+        telling=SimpleNamespace(or_nothing=lambda: MemberStatus(ME, Server.UP, data=OLDER, role=Role.REPLICA)),
         log=Log(to=io.StringIO()),
     )
     decider = SentinelMode(cast("Parts", parts), lambda _deadline: "")

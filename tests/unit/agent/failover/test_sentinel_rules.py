@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.unit.agent.replication.member_statuses import (
+from tests.unit.agent.replication_statuses import (
     FULL_LOG,
     LOG,
     ME,
@@ -25,8 +25,7 @@ from valkeyctl.agent.failover.base import StartAs, Told, Wait
 from valkeyctl.agent.failover.cluster_startup import RULES
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum, SentinelReply
 from valkeyctl.agent.failover.sentinel_rules import LOCATED_S, StartupState, is_hopeless, may_replace, start_as
-from valkeyctl.agent.member_status import Server
-from valkeyctl.agent.replication.member_status import ReplicationMemberStatus
+from valkeyctl.agent.member_status import MemberStatus, Server
 from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.view import Role
@@ -193,7 +192,7 @@ def test_one_that_is_about_to_stop_isn_t_waited_for() -> None:
     assert verdict.writable
 
 
-def follows(primary: ReplicationMemberStatus | None, waited_s: float = 0.0, **said: bool) -> StartAs | Wait:
+def follows(primary: MemberStatus | None, waited_s: float = 0.0, **said: bool) -> StartAs | Wait:
     """How a replica with a log starts, where the Sentinels name SECOND, and nobody else runs."""
     words = tuple(SentinelReply(Address(f"s{n}"), Address("second"), 1, others=2, **said) for n in range(3))
     told = {} if primary is None else {SECOND: primary}
@@ -235,11 +234,11 @@ def test_a_replica_waits_for_a_primary_that_is_silent() -> None:
         pytest.param(down(SECOND, LOG), False, id="its disk has newer data"),
         pytest.param(down(SECOND, NOTHING), True, id="empty"),
         pytest.param(primary(SECOND), False, id="it runs, and the Sentinels are late"),
-        pytest.param(ReplicationMemberStatus(SECOND, Server.LOADING, data=LOG), False, id="it loads"),
+        pytest.param(MemberStatus(SECOND, Server.LOADING, data=LOG, role=Role.REPLICA), False, id="it loads"),
     ],
 )
 def test_a_replica_asks_for_a_failover_only_from_a_primary_that_has_nothing_newer(
-    primary: ReplicationMemberStatus | None,
+    primary: MemberStatus | None,
     may: bool,  # noqa: FBT001
 ) -> None:
     """A stale replica was promoted while the primary came back, and both took writes."""
@@ -255,9 +254,9 @@ def test_a_replica_that_was_in_sync_to_the_end_may_ask_for_one() -> None:
     assert may_replace(StartupState(me, {SECOND: down(SECOND, LOG)}, found, named, ALL))
 
 
-def from_disk(member: Member, data: Data) -> ReplicationMemberStatus:
+def from_disk(member: Member, data: Data) -> MemberStatus:
     """A replica that has started, and reached nobody since."""
-    return ReplicationMemberStatus(member, Server.UP, data=data)
+    return MemberStatus(member, Server.UP, data=data, role=Role.REPLICA)
 
 
 OLDER, NEWER = Data(Kind.LOG, written_at=1.0), Data(Kind.LOG, written_at=9.0)

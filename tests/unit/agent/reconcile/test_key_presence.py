@@ -9,9 +9,8 @@ from typing import Any, cast
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent.monitor import Phase
+from valkeyctl.agent.monitor import DatasetState, Phase
 from valkeyctl.agent.reconcile.routing import KEYS_REPORT_RETRY_S, KeyPresenceReporter
-from valkeyctl.agent.replication.member_status import DatasetState
 from valkeyctl.kube.client import connect
 
 STATUS = "/api/v1/namespaces/valkey/configmaps/sessions-status"

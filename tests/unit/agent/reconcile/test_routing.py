@@ -12,18 +12,18 @@ from typing import Any, cast
 
 import pytest
 
-from tests.unit.agent.replication.member_statuses import primary, replica
+from tests.unit.agent.replication_statuses import primary, replica
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover import sentinel_client
 from valkeyctl.agent.failover.base import FailoverMode, ManualMode
 from valkeyctl.agent.failover.sentinel import Parts, SentinelMode
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum, SentinelReply
-from valkeyctl.agent.monitor import Phase
+from valkeyctl.agent.member_status import MemberStatus
+from valkeyctl.agent.monitor import DatasetState, Phase
 from valkeyctl.agent.reconcile.routing import CHECK_S, SILENT_S, Clients
 from valkeyctl.agent.replication.desired_state import DesiredStateCache
 from valkeyctl.agent.replication.leader import make_clients
-from valkeyctl.agent.replication.member_status import DatasetState, ReplicationMemberStatus
 from valkeyctl.dataplane.model import Address, Endpoint, Member, pod_name
 from valkeyctl.kube.client import Api, connect
 from valkeyctl.kube.endpointslices import ensure_endpoints, members_in, slice_path, wanted, write_endpoints
@@ -71,7 +71,7 @@ class Scene:
     named: Member = ME
     epoch: int = 1
     asked: int = 0
-    told: Mapping[Member, ReplicationMemberStatus] = field(default_factory=dict[Member, ReplicationMemberStatus])
+    told: Mapping[Member, MemberStatus] = field(default_factory=dict[Member, MemberStatus])
 
     @property
     def api(self) -> Api:
@@ -85,7 +85,7 @@ class Scene:
         self.seen = looked(self.role, *([OTHER] if self.role == "master" else []))
         return self.seen
 
-    def ask(self, members: Collection[Member], _timeout_s: float) -> Mapping[Member, ReplicationMemberStatus]:
+    def ask(self, members: Collection[Member], _timeout_s: float) -> Mapping[Member, MemberStatus]:
         return {member: tale for member, tale in self.told.items() if member in members}
 
     def addresses(self) -> Mapping[Member, str]:

@@ -8,9 +8,8 @@ import pytest
 
 from valkeyctl.agent.client import MalformedReply, Reply
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.monitor import Phase, ServerState
+from valkeyctl.agent.monitor import DATASET_LOOK, DatasetState, Phase, ServerState
 from valkeyctl.agent.replication.leader import judge
-from valkeyctl.agent.replication.member_status import DATASET_LOOK, DatasetState
 from valkeyctl.dataplane.model import Member, member_of_host
 from valkeyctl.dataplane.view import Role
 

@@ -23,7 +23,6 @@ from valkeyctl.agent.failover.lease.state import (
     Give,
     Hold,
     Idle,
-    LeasePeerStatus,
     LeaseState,
     Promote,
     Report,
@@ -34,9 +33,9 @@ from valkeyctl.agent.failover.lease.state import (
     facts_of,
     view_of,
 )
-from valkeyctl.agent.monitor import Phase, ReplicaOffsets, ServerState
+from valkeyctl.agent.member_status import LeasePeerStatus
+from valkeyctl.agent.monitor import Phase, ReplicaOffsets, ServerState, of_dataset
 from valkeyctl.agent.peers import RecentStatusCache
-from valkeyctl.agent.replication.member_status import of_dataset
 from valkeyctl.dataplane.candidates import AOF_KINDS, Data, Kind
 from valkeyctl.dataplane.cluster.parse import SAY_HOW_FAR
 from valkeyctl.dataplane.model import Address, Member

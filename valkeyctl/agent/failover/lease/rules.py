@@ -11,7 +11,6 @@ from dataclasses import replace
 from valkeyctl.agent.failover.lease.fencing import ALONE
 from valkeyctl.agent.failover.lease.state import (
     ENOUGH_S,
-    PING_S,
     RETRY_S,
     Action,
     Ask,
@@ -21,7 +20,6 @@ from valkeyctl.agent.failover.lease.state import (
     Give,
     Hold,
     Idle,
-    LeasePeerStatus,
     LeaseState,
     Promote,
     Report,
@@ -31,6 +29,7 @@ from valkeyctl.agent.failover.lease.state import (
     address_of,
     choose,
 )
+from valkeyctl.agent.member_status import PING_S, LeasePeerStatus
 from valkeyctl.dataplane.candidates import (
     Candidate,
     best_first,

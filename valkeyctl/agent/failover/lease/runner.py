@@ -15,10 +15,10 @@ from valkeyctl.agent.failover.base import StartAs, Told, Wait
 from valkeyctl.agent.failover.lease.controller import LOOK_S, LeaseController, Server
 from valkeyctl.agent.failover.lease.fencing import Fence, PersistentState, boot_time
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient, Place
-from valkeyctl.agent.failover.lease.state import EndpointOf, LeasePeerStatus, Timing, decode
+from valkeyctl.agent.failover.lease.state import EndpointOf, Timing
+from valkeyctl.agent.member_status import LeasePeerStatus, MemberStatus
 from valkeyctl.agent.monitor import Phase, ServerState
 from valkeyctl.agent.peers import NotOurs, PeerApi, Peers, secure
-from valkeyctl.agent.replication.member_status import ReplicationMemberStatus
 from valkeyctl.dataplane.candidates import Data
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
@@ -144,7 +144,7 @@ class LeaseFailover:
         timing, persisted, fence = Timing(duration_s), PersistentState(env.run), Fence(env.run)
         me = HolderIdentity(env.member, persisted.token)
         self._wake = threading.Event()
-        self._peer_api = PeerApi(env, passwords, decode, PATH, "primacy ")
+        self._peer_api = PeerApi(env, passwords, PATH, "primacy ")
         self._lease_client = LeaseClient(
             Place(env.namespace, env.instance, me), timing, api=api, clock=boot_time, log=log, news=self._wake.set
         )
@@ -168,7 +168,7 @@ class LeaseFailover:
             log=log,
             wake=self._wake.set,
         )
-        self._sent_status: LeasePeerStatus | None = None
+        self._sent_status: MemberStatus | None = None
         self._peers = Peers(env, self._peer_api, self._own_status, log)
         family = socket.AF_INET6 if ":" in env.address else socket.AF_INET
         self._names = PeerAddresses(env.host_of, family)
@@ -223,7 +223,7 @@ class LeaseFailover:
         del since
         return self.is_primary
 
-    def start_as(self, me: ReplicationMemberStatus, told: Told, waited_s: float) -> StartAs | Wait:
+    def start_as(self, me: MemberStatus, told: Told, waited_s: float) -> StartAs | Wait:
         """Let the exited server start, always as a replica, and disarm the fence."""
         del me, told, waited_s
         self._controller.rests = False
@@ -289,11 +289,11 @@ class LeaseFailover:
     def ask(self, own: LeasePeerStatus, members: frozenset[Member]) -> Mapping[Member, LeasePeerStatus]:
         """Send the status `own` to `members` in parallel and return their statuses, omitting those that time out."""
         self._update_addresses()
-        self._sent_status = own
+        self._sent_status = MemberStatus(own.member, lease=own)
         statuses = self._peers.ask(members, ASK_S)
         if len(statuses) < len(members):
             self._names.look_now()
-        return statuses
+        return {member: status.lease for member, status in statuses.items() if status.lease is not None}
 
     def _update_addresses(self) -> None:
         """Update the peer addresses from the API server and DNS. The source that changed last wins."""
@@ -302,7 +302,7 @@ class LeaseFailover:
             before.update(changed)
             self._peers.learn(changed)
 
-    def _own_status(self) -> LeasePeerStatus:
+    def _own_status(self) -> MemberStatus:
         assert self._sent_status is not None  # noqa: S101 - `ask` has just set it
         return self._sent_status
 
@@ -314,7 +314,10 @@ class LeaseFailover:
             peer, nonce = self._peer_api.read_question(asked)
         except NotOurs as error:
             return http.Response(403, f"{error}\n".encode())
-        return self._peer_api.answer(peer.member, nonce, self._controller.hear(peer))
+        if peer.lease is None:
+            return http.Response(400, b"the status has no Lease section\n")
+        own = self._controller.hear(peer.lease)
+        return self._peer_api.answer(peer.member, nonce, MemberStatus(own.member, lease=own))
 
     def _connected(self, connect: Callable[[], Link], member: Member) -> Link:
         if member == self._env.member:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Mapping
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import Any, TypeAlias, cast
+from typing import TypeAlias
 
+from valkeyctl.agent.member_status import LeasePeerStatus
 from valkeyctl.agent.monitor import is_numbered
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.replication import parse
@@ -63,7 +63,7 @@ class Timing:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The status that the HA loops exchange, and its JSON encoding.
+# The `INFO` fields that the HA loops exchange.
 
 FACTS = frozenset(
     {
@@ -93,124 +93,6 @@ FACTS = frozenset(
     }
 )
 """The `INFO` fields used to compare servers (`dataplane.replication.parse.server_view`), except `dbN` and `slaveN`."""
-
-PING_S = 10
-"""Seconds between the pings that an idle primary sends to its replicas (`repl-ping-replica-period`)."""
-
-
-@dataclass(frozen=True)
-class LeasePeerStatus:
-    """The status that a member's HA loop sends to its peers, both as a request and as a response.
-
-    Attributes:
-        member: The sender.
-        token: The token in the sender's holder identity.
-        phase: The server's `monitor.Phase`.
-        held: Whether no server is running and the startup gate is closed.
-        kept: Whether the server has been the primary, or in sync with one, since it started. If not, the age of its
-            data is unknown.
-        info: The `INFO` fields that describe role and data. None while the server is not serving.
-        writable_s: Seconds until the hard deadline; 0 if the server may not accept writes.
-        in_touch: Whether the agent reached the API server recently, and so could take the Lease.
-        disk_works: Whether the server is serving and reports no disk error that makes it reject writes.
-        logged_at: Modification time of the AOF that the server loaded, as Unix time on the member's machine. 0 if it
-            loaded no AOF or if `kept` is true.
-        full_log: Whether that AOF contains every acknowledged write (`appendfsync always`).
-        stream: The replication ID from when the server was last a primary; "" if unknown.
-        due: The offset in `stream` that a replica without lag must have reached (`monitor.ReplicaOffsets`); 0 if
-            unknown.
-        holder: The Lease holder as the sender last read it.
-        asks: In a request, the seconds for which the receiver should promise not to take over (failsafe mode).
-        promises_s: In a response, the seconds promised; 0 is a refusal.
-    """
-
-    member: Member
-    token: str
-    phase: str = ""
-    held: bool = False
-    kept: bool = False
-    info: Mapping[str, str] | None = None
-    writable_s: float = 0.0
-    in_touch: bool = False
-    disk_works: bool = False
-    logged_at: float = 0.0
-    full_log: bool = False
-    stream: str = ""
-    due: int = 0
-    holder: str = ""
-    asks: float = 0.0
-    promises_s: float = 0.0
-
-    @property
-    def seat(self) -> HolderIdentity:
-        """Return the sender's holder identity."""
-        return HolderIdentity(self.member, self.token)
-
-    @cached_property
-    def facts(self) -> Mapping[str, str]:
-        """Return the `INFO` fields; empty while the server is not serving."""
-        return self.info or {}
-
-    @property
-    def is_primary(self) -> bool:
-        """Return whether the server reports the primary role."""
-        return self.facts.get("role") == "master"
-
-    @property
-    def is_settled_replica(self) -> bool:
-        """Return whether the server is a replica with no `FAILOVER` in progress that could make it a primary again."""
-        state = self.facts.get("master_failover_state", "no-failover")
-        return self.facts.get("role") == "slave" and state == "no-failover"
-
-    @property
-    def hears_primary(self) -> bool:
-        """Return whether the server is a replica whose last data from its primary is at most a second old."""
-        idle_s = self.facts.get("master_last_io_seconds_ago", "-1")
-        return self.facts.get("master_link_status") == "up" and idle_s in ("0", "1")
-
-    @property
-    def is_cut_off(self) -> bool:
-        """Return whether the server is a replica whose link is down or idle beyond `PING_S`, outside a full sync."""
-        facts = self.facts
-        receiving = (
-            facts.get("master_link_status") == "up" and int(facts.get("master_last_io_seconds_ago", "0")) <= PING_S
-        )
-        return self.is_settled_replica and not receiving and facts.get("master_sync_in_progress") == "0"
-
-    def encode(self) -> bytes:
-        """Serialize the status as JSON."""
-        payload = {**asdict(self), "member": self.member.ordinal}
-        return json.dumps(payload, sort_keys=True, separators=(",", ":")).encode()
-
-
-def decode(text: bytes) -> LeasePeerStatus:
-    """Parse a status from JSON, ignoring unknown keys. Raises ValueError for malformed input."""
-    payload: object = json.loads(text)
-    if not isinstance(payload, dict):
-        raise ValueError("not a JSON object")  # noqa: TRY004  (malformed input is a ValueError)
-    fields = cast("dict[str, Any]", payload)
-    info = fields.get("info")
-    try:
-        return LeasePeerStatus(
-            member=Member(0, int(fields["member"])),
-            token=str(fields["token"]),
-            phase=str(fields.get("phase", "")),
-            held=fields.get("held") is True,
-            kept=fields.get("kept") is True,
-            info=None if info is None else {str(name): str(value) for name, value in info.items()},
-            writable_s=float(fields.get("writable_s", 0.0)),
-            in_touch=fields.get("in_touch") is True,
-            disk_works=fields.get("disk_works") is True,
-            logged_at=float(fields.get("logged_at", 0.0)),
-            full_log=fields.get("full_log") is True,
-            stream=str(fields.get("stream", "")),
-            due=int(fields.get("due", 0)),
-            holder=str(fields.get("holder", "")),
-            asks=float(fields.get("asks", 0.0)),
-            promises_s=float(fields.get("promises_s", 0.0)),
-        )
-    except (KeyError, TypeError, AttributeError) as error:
-        raise ValueError(f"not the word of an arbiter: {error}") from error
 
 
 def facts_of(info: Mapping[str, str]) -> Mapping[str, str]:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from tests.unit.agent.failover.lease.servers import Server
-from tests.unit.agent.failover.lease.world import endpoint_of
-from valkeyctl.agent.failover.lease.state import LeasePeerStatus, choose, decode, facts_of, view_of
+from tests.unit.agent.failover.lease.world import endpoint_of, over_the_wire
+from valkeyctl.agent.failover.lease.state import choose, facts_of, view_of
+from valkeyctl.agent.member_status import LeasePeerStatus, MemberStatus
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 
@@ -25,16 +26,26 @@ def test_there_and_back() -> None:
     told = LeasePeerStatus(
         ONE, "token", "down", held=True, writable_s=1.5, asks=10.0, promises_s=3.0, holder="t-s0-1/x"
     )
-    assert decode(told.encode()) == told
+    assert over_the_wire(told) == told
     full = word(Server(TWO, "run", log=[1, 2], placed=True, replica=False))
-    assert decode(full.encode()) == full
+    assert over_the_wire(full) == full
     assert full.is_primary
 
 
-@pytest.mark.parametrize("text", [b"", b"[]", b"{}", b'{"member":"x","token":""}', b'{"member":1,"token":"","info":3}'])
+@pytest.mark.parametrize(
+    "text",
+    [
+        b"",
+        b"[]",
+        b"{}",
+        b'{"member":"x","token":""}',
+        b'{"member":"s0-1","token":"","info":3}',
+        b'{"member":"s0-2","token":""}',
+    ],
+)
 def test_nonsense(text: bytes) -> None:
-    with pytest.raises(ValueError, match=r"not|Expecting|invalid"):
-        decode(text)
+    with pytest.raises(ValueError, match=r"expected|missing|Expecting|invalid|s0-2"):
+        MemberStatus.decode(b'{"member":"s0-1","lease":%b}' % text)
 
 
 @pytest.mark.parametrize(

@@ -24,9 +24,9 @@ from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.lease.controller import LeaseController
 from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, Fence, PersistentState
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient, Place
-from valkeyctl.agent.failover.lease.state import LeasePeerStatus, Timing, decode
-from valkeyctl.agent.monitor import Phase, ServerState
-from valkeyctl.agent.replication.member_status import DatasetState
+from valkeyctl.agent.failover.lease.state import Timing
+from valkeyctl.agent.member_status import LeasePeerStatus, MemberStatus
+from valkeyctl.agent.monitor import DatasetState, Phase, ServerState
 from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.info import disk_trouble
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
@@ -211,7 +211,7 @@ class Pod:
         for member in sorted(members):
             other = self.world.pods.get(member)
             if other is not None and other.awake and not other.busy and self.world.reaches(self.member, member):
-                replies[member] = decode(other.arbiter.hear(decode(own.encode())).encode())
+                replies[member] = over_the_wire(other.arbiter.hear(over_the_wire(own)))
         self.world.pause(self.member)
         return replies
 
@@ -633,6 +633,13 @@ class World:
         return "\n".join(
             f"{member}: {line}" for member, pod in self.pods.items() for line in pod.log.getvalue().splitlines()
         )
+
+
+def over_the_wire(status: LeasePeerStatus) -> LeasePeerStatus:
+    """Return the Lease section as a peer decodes it."""
+    decoded = MemberStatus.decode(MemberStatus(status.member, lease=status).encode()).lease
+    assert decoded is not None
+    return decoded
 
 
 def endpoint_of(member: Member) -> Endpoint:

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import pytest
 
-from tests.unit.agent.replication.member_statuses import LOG, ME, SECOND, down, primary, replica
-from valkeyctl.agent.replication.member_status import ReplicationMemberStatus
+from tests.unit.agent.replication_statuses import LOG, ME, SECOND, down, primary, replica
+from valkeyctl.agent.member_status import MemberStatus
 
 
 @pytest.mark.parametrize("tale", [down(), down(data=LOG), replica(SECOND, linked=True), primary(ME)])
-def test_what_is_told_is_heard(tale: ReplicationMemberStatus) -> None:
-    assert ReplicationMemberStatus.decode(tale.encode()) == tale
+def test_what_is_told_is_heard(tale: MemberStatus) -> None:
+    assert MemberStatus.decode(tale.encode()) == tale
 
 
 def test_what_a_later_version_adds_is_passed_over_and_what_lacks_has_its_default() -> None:
-    assert ReplicationMemberStatus.decode(b'{"member": "s0-1", "later": 1}') == ReplicationMemberStatus(SECOND)
+    assert MemberStatus.decode(b'{"member": "s0-1", "later": 1}') == MemberStatus(SECOND)
 
 
 @pytest.mark.parametrize(
@@ -31,4 +31,4 @@ def test_what_a_later_version_adds_is_passed_over_and_what_lacks_has_its_default
 )
 def test_nonsense_is_refused(text: bytes) -> None:
     with pytest.raises(ValueError, match=r".+"):
-        ReplicationMemberStatus.decode(text)
+        MemberStatus.decode(text)

@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 from tests.unit.agent.fakes import PlayedWatch, place
-from valkeyctl.agent.monitor import Phase, ServerState
-from valkeyctl.agent.replication.member_status import DatasetState, ReplicationMemberStatus, ReplicationStatusReporter
+from valkeyctl.agent.member_status import MemberStatus
+from valkeyctl.agent.monitor import DatasetState, Phase, ServerState
+from valkeyctl.agent.self_report import ReplicationStatusReporter
 from valkeyctl.dataplane.candidates import Data, Kind
 
 INFO = (
@@ -27,27 +28,32 @@ class Member0:
     def __init__(self, folder: Path) -> None:
         self.watch = PlayedWatch()
         self.held = False
-        self.disk = Data()
+        self.disk: Data | OSError = Data()
         self.telling = ReplicationStatusReporter(
             place(folder),
             self.watch,  # type: ignore[arg-type]
-            lambda: self.disk,
+            self._read,
             held=lambda: self.held,
             primary=lambda: None,
             member_at=lambda _host: None,
         )
 
-    def turns(self, phase: Phase) -> ReplicationMemberStatus:
+    def _read(self) -> Data:
+        if isinstance(self.disk, OSError):
+            raise self.disk
+        return self.disk
+
+    def turns(self, phase: Phase) -> MemberStatus:
         """The server is in a phase in which it tells nothing; what is told then."""
         now = time.monotonic()
         return self._take(ServerState(self.watch.state.number + 1, phase, now, now))
 
-    def serves(self, info: str) -> ReplicationMemberStatus:
+    def serves(self, info: str) -> MemberStatus:
         """The server tells this of itself; what is told then."""
         now = time.monotonic()
         return self._take(DatasetState(self.watch.state.number + 1, Phase.SERVING, now, now, info=info.encode()))
 
-    def _take(self, state: ServerState) -> ReplicationMemberStatus:
+    def _take(self, state: ServerState) -> MemberStatus:
         self.watch.state = state
         self.telling.note(state)
         return self.telling.now()
@@ -81,6 +87,16 @@ def test_what_a_server_has_that_never_answered_is_not_known(member: Member0) -> 
     assert member.turns(Phase.SILENT).data.kind is Kind.UNKNOWN
     member.held = True
     assert member.turns(Phase.DOWN).data == Data()
+
+
+def test_loaded_data_is_read_again_after_a_disk_error(member: Member0) -> None:
+    member.disk = OSError("input/output error")
+    assert member.serves(f"{COPYING}0\r\n").data == Data()
+    member.telling.wants_to_stop = True
+    member.disk = Data(Kind.LOG, written_at=5.0)
+    status = member.serves(f"{COPYING}0\r\n")
+    assert status.data == member.disk
+    assert status.wants_to_stop, "the retry is not a new server process"
 
 
 def test_a_former_primary_has_more_than_it_loaded_and_less_than_its_successor(member: Member0) -> None:

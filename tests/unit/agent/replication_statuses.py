@@ -1,9 +1,8 @@
-"""`ReplicationMemberStatus` builders for the members of a replication group."""
+"""`MemberStatus` builders for the members of a replication group."""
 
 from __future__ import annotations
 
-from valkeyctl.agent.member_status import Server
-from valkeyctl.agent.replication.member_status import ReplicationMemberStatus
+from valkeyctl.agent.member_status import MemberStatus, Server
 from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Role
@@ -12,9 +11,9 @@ ME, SECOND, THIRD = (Member(0, ordinal) for ordinal in range(3))
 STREAM = "a" * 40
 
 
-def down(member: Member = ME, data: Data | None = None) -> ReplicationMemberStatus:
+def down(member: Member = ME, data: Data | None = None) -> MemberStatus:
     """Return the status of a member whose server is down and held at the startup gate."""
-    return ReplicationMemberStatus(member, held=True, data=data or Data())
+    return MemberStatus(member, held=True, data=data or Data(), role=Role.REPLICA)
 
 
 def replica(
@@ -24,24 +23,22 @@ def replica(
     synced: bool | None = True,
     upstream: Member | None = ME,
     linked: bool = False,
-) -> ReplicationMemberStatus:
+) -> MemberStatus:
     """Return the status of a running replica that has data from the primary."""
     data = Data(Kind.LIVE, STREAM, offset)
-    return ReplicationMemberStatus(
-        member, Server.UP, upstream=upstream, linked=linked, synced=synced, data=data, candidate=True
+    return MemberStatus(
+        member, Server.UP, upstream=upstream, linked=linked, synced=synced, data=data, candidate=True, role=Role.REPLICA
     )
 
 
-def empty(member: Member) -> ReplicationMemberStatus:
+def empty(member: Member) -> MemberStatus:
     """Return the status of a running member with no data and no primary."""
-    return ReplicationMemberStatus(member, Server.UP)
+    return MemberStatus(member, Server.UP, role=Role.REPLICA)
 
 
-def primary(member: Member) -> ReplicationMemberStatus:
+def primary(member: Member) -> MemberStatus:
     """Return the status of the running primary."""
-    return ReplicationMemberStatus(
-        member, Server.UP, role=Role.PRIMARY, data=Data(Kind.LIVE, STREAM, 2000), established=True
-    )
+    return MemberStatus(member, Server.UP, role=Role.PRIMARY, data=Data(Kind.LIVE, STREAM, 2000), established=True)
 
 
 SNAPSHOT = Data(Kind.SNAPSHOT, STREAM, 500, 1.0)
