@@ -20,9 +20,10 @@ from bench.table import Row, report
 from tests.dataplane import scenes
 from tests.dataplane.servers import LINES, Fleet
 from tests.e2e.harness.probe import SLOTS, layout
-from valkeyctl.dataplane.cluster.plan import Plan, Steps, plan
+from valkeyctl.dataplane.cluster.plan import Plan, plan
 from valkeyctl.dataplane.cluster.reconcile import converge
 from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.plan import Round
 from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.dataplane.steps import MigrateSlots, MoveKeys
 from valkeyctl.dataplane.view import View
@@ -62,7 +63,7 @@ def scale_with_reconcile(fleet: Fleet, spec: Spec, probe: Probe) -> float:
 
     def timed_plan(spec: Spec, view: View) -> Plan:
         planned = plan(spec, view)
-        if isinstance(planned, Steps) and any(isinstance(step, MigrateSlots | MoveKeys) for step in planned.actions):
+        if isinstance(planned, Round) and any(isinstance(step, MigrateSlots | MoveKeys) for step in planned.actions):
             migration_times.append(time.monotonic())
         return planned
 

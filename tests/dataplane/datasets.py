@@ -23,7 +23,6 @@ from tests.dataplane.scenes import Told
 from tests.dataplane.servers import PORT, READY_S, Server, kill_at_once, new_address
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Credentials, DirectDialer
-from valkeyctl.dataplane.cluster.conditions import Phase
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.plan import Plan, Round
 from valkeyctl.dataplane.replication.apply import apply, converge
@@ -31,6 +30,7 @@ from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.observe import observe
 from valkeyctl.dataplane.replication.plan import Action, plan
+from valkeyctl.dataplane.view import Phase
 
 DEADLINE_S = 30.0
 SETTLE_S, TIMEOUT_S = 0.3, 1.0

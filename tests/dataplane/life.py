@@ -14,11 +14,11 @@ from tests.dataplane.kept import Kept
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.apply import apply
-from valkeyctl.dataplane.cluster.plan import Steps, plan
+from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.replicas import in_sync
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker, pings_take_s
 from valkeyctl.dataplane.model import Migration, Spec
-from valkeyctl.dataplane.plan import Done
+from valkeyctl.dataplane.plan import Done, Round
 from valkeyctl.dataplane.slots import SLOTS, SlotSet, planned_layout, union
 from valkeyctl.dataplane.view import Role, View
 
@@ -93,7 +93,7 @@ class Life:
         while taken < most and time.monotonic() - idle_since < IDLE_S:
             next_plan = plan(self._fleet.spec, View(tracker.mark(self._observe().outcomes)))
             now = time.monotonic()
-            actions = next_plan.actions if isinstance(next_plan, Steps) else ()
+            actions = next_plan.actions if isinstance(next_plan, Round) else ()
             planned_since = {a: planned_since.get(a, now) for a in actions}
             confirmed = [a for a in actions if now - planned_since[a] >= a.sure_in_s]
             due = [a for a in confirmed if now - taken_at.get(a, float("-inf")) >= a.settles_in_s]
@@ -171,7 +171,7 @@ class Life:
         """Return an observed state that needs no steps, waiting out link failures that the servers repair."""
         deadline = time.monotonic() + REST_S
         while (next_plan := plan(self._fleet.spec, view := self._observe())) != Done():
-            assert isinstance(next_plan, Steps), next_plan
+            assert isinstance(next_plan, Round), next_plan
             assert not next_plan.actions, next_plan.describe()
             assert time.monotonic() < deadline, next_plan.describe()
             time.sleep(0.1)

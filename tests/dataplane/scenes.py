@@ -12,16 +12,18 @@ from valkey.crc import key_slot
 from tests.dataplane.servers import Fleet
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.apply import apply
-from valkeyctl.dataplane.cluster.conditions import Phase, report
+from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.observe import observe
-from valkeyctl.dataplane.cluster.plan import Plan, Steps, plan
-from valkeyctl.dataplane.cluster.reconcile import Deadline, converge
+from valkeyctl.dataplane.cluster.plan import Plan, plan
+from valkeyctl.dataplane.cluster.reconcile import converge
 from valkeyctl.dataplane.cluster.replicas import in_sync
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker, pings_take_s
 from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.plan import Round
 from valkeyctl.dataplane.progress import Progress
+from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
-from valkeyctl.dataplane.view import NodeView, View
+from valkeyctl.dataplane.view import NodeView, Phase, View
 
 #: A reconcile takes seconds, or up to half a minute on a loaded machine.
 DEADLINE_S = 90.0
@@ -96,7 +98,7 @@ def take_steps(fleet: Fleet, count: int, spec: Spec | None = None, decide: Calla
     taken, deadline = 0, time.monotonic() + DEADLINE_S
     while taken < count:
         next_plan = decide(spec, View(tracker.mark(look(fleet, spec).outcomes)))
-        if not isinstance(next_plan, Steps):
+        if not isinstance(next_plan, Round):
             break
         now = time.monotonic()
         assert now < deadline, next_plan.describe()

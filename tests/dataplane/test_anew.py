@@ -13,10 +13,10 @@ from tests.dataplane.follower import writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.dataplane.test_scale import LAYOUTS, assert_kept, become, declared, fill
 from valkeyctl.dataplane.cluster.membership import knows
-from valkeyctl.dataplane.cluster.plan import Plan, Steps, plan
+from valkeyctl.dataplane.cluster.plan import Plan, plan
 from valkeyctl.dataplane.cluster.reconcile import converge
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Done
+from valkeyctl.dataplane.plan import Done, Round
 from valkeyctl.dataplane.steps import Leave
 from valkeyctl.dataplane.view import View
 
@@ -34,7 +34,7 @@ def drain(fleet: Fleet, spec: Spec) -> None:
 
     def decide(spec: Spec, view: View) -> Plan:
         next_plan = plan(spec, view)
-        return Done() if isinstance(next_plan, Steps) and Leave(LEAVES) in next_plan.actions else next_plan
+        return Done() if isinstance(next_plan, Round) and Leave(LEAVES) in next_plan.actions else next_plan
 
     converge(
         spec,

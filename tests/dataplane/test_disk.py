@@ -16,9 +16,9 @@ from valkeyctl.agent.datadir import read_disk
 from valkeyctl.agent.failover.cluster_startup import Hold, Start, decide
 from valkeyctl.agent.member_status import MemberStatus, Server
 from valkeyctl.dataplane.candidates import CandidateRanking, Kind
-from valkeyctl.dataplane.cluster.conditions import Phase, report
+from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.model import Member, member_of_host
-from valkeyctl.dataplane.view import Role
+from valkeyctl.dataplane.view import Phase, Role
 
 SPEC = spec_of(3, 1)
 LOGGED: Mapping[str, str] = {"appendonly": "yes", "appendfsync": "always"}

@@ -16,10 +16,11 @@ from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from tests.dataplane.writer import Writer
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.apply import apply
-from valkeyctl.dataplane.cluster.plan import Plan, Steps, plan
-from valkeyctl.dataplane.cluster.reconcile import AGAIN, converge
+from valkeyctl.dataplane.cluster.plan import Plan, plan
+from valkeyctl.dataplane.cluster.reconcile import RETRY_SUFFIX, converge
 from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_retreat, plan_roles
 from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.plan import Round
 from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.steps import Switchover
 from valkeyctl.dataplane.view import View
@@ -46,7 +47,7 @@ def test_roles_move_under_a_writer_and_nothing_acknowledged_is_lost(line: str) -
         scenes.assert_ready(fleet, view, WANTED)
         assert roles(view) == {0: 1, 1: 1, 2: 1}
         # On a loaded machine, a switchover may time out and be retried, and shards become ready in any order.
-        requested = {line.removesuffix(AGAIN) for line in reports.done if "role over" in line}
+        requested = {line.removesuffix(RETRY_SUFFIX) for line in reports.done if "role over" in line}
         assert requested == {handed_over(shard) for shard in range(3)}
         assert writer.lost() == []
         before = scenes.commands_counted(fleet)
@@ -130,7 +131,7 @@ def test_a_handover_that_servers_give_up_is_told_as_such_and_asked_for_again(lin
 
         def decide(spec: Spec, view: View) -> Plan:
             next_plan = plan(spec, view)
-            if isinstance(next_plan, Steps) and Switchover(replica, primary) in next_plan.actions:
+            if isinstance(next_plan, Round) and Switchover(replica, primary) in next_plan.actions:
                 plans.append(next_plan)
                 # The step is applied once two consecutive plans contain it.
                 if len(plans) == 2:
@@ -156,7 +157,7 @@ def test_a_handover_that_servers_give_up_is_told_as_such_and_asked_for_again(lin
             busy.join()
         assert roles(view) == {0: 0, 1: 1, 2: 0}
         assert messages[0] == handed_over(1)
-        assert set(messages[1:]) == {f"{handed_over(1)}{AGAIN}"}
+        assert set(messages[1:]) == {f"{handed_over(1)}{RETRY_SUFFIX}"}
         assert writer.lost() == []
 
 

@@ -11,9 +11,9 @@ from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.cluster.conditions import Phase, report
+from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import Phase, View
 
 SPEC = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
 

@@ -13,7 +13,6 @@ from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import Fleet
 from valkeyctl.dataplane.client import Credentials
-from valkeyctl.dataplane.cluster.observe import TIMEOUT_S
 from valkeyctl.dataplane.cluster.pause import (
     COMMANDS_NEEDED_TO_HOLD,
     disk_troubles,
@@ -25,6 +24,7 @@ from valkeyctl.dataplane.cluster.pause import (
 from valkeyctl.dataplane.cluster.plan import Plan
 from valkeyctl.dataplane.cluster.reconcile import converge
 from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.pool import TIMEOUT_S
 from valkeyctl.dataplane.view import Role, View
 
 LOG = {"appendonly": "yes", "appendfsync": "everysec"}

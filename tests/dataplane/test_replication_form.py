@@ -13,13 +13,12 @@ from tests.dataplane.scenes import Told
 from tests.dataplane.servers import NEWEST, PORT
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Credentials
-from valkeyctl.dataplane.cluster.conditions import Phase
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.plan import Done
 from valkeyctl.dataplane.replication.apply import COMMANDS_NEEDED, apply
 from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.plan import Announce, Promote, Switchover
-from valkeyctl.dataplane.view import Unreachable, Why
+from valkeyctl.dataplane.view import Phase, Unreachable, Why
 
 
 @core_on("9.1")

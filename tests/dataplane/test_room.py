@@ -15,7 +15,7 @@ from tests.dataplane import scenes
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.dataplane.test_weigh import fill
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.cluster.capacity_check import CapacityCheck
+from valkeyctl.dataplane.cluster.capacity import CapacityCheck
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.reconcile import converge
 from valkeyctl.dataplane.model import Member, Spec

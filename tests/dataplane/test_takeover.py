@@ -10,12 +10,13 @@ from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import LINES, NODE_TIMEOUT_MS, Fleet
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.cluster.conditions import Phase, report
-from valkeyctl.dataplane.cluster.plan import Plan, Steps, plan
+from valkeyctl.dataplane.cluster.conditions import report
+from valkeyctl.dataplane.cluster.plan import Plan, plan
 from valkeyctl.dataplane.cluster.reconcile import converge
 from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.plan import Round
 from valkeyctl.dataplane.steps import TakeOver
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import Phase, View
 
 SPEC = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
 
@@ -57,10 +58,10 @@ def test_a_takeover_that_was_stopped_between_two_shards_is_finished_by_the_next_
 
     def one_at_a_time(spec: Spec, view: View) -> Plan:
         next_plan = plan(spec, view)
-        if not isinstance(next_plan, Steps):
+        if not isinstance(next_plan, Round):
             return next_plan
         others = [step for step in next_plan.steps if isinstance(step, TakeOver)][1:]
-        return replace(next_plan, steps=tuple(step for step in next_plan.steps if step not in others))
+        return replace(next_plan, actions=tuple(step for step in next_plan.actions if step not in others))
 
     def may_go_on() -> None:
         if any("TAKE OVER" in step for step in reports.done):

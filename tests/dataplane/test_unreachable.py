@@ -17,10 +17,10 @@ from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet, new_address
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Credentials, DirectDialer
-from valkeyctl.dataplane.cluster.conditions import Phase, report
+from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.dataplane.view import Absent, Outcome, Unreachable, Why
+from valkeyctl.dataplane.view import Absent, Outcome, Phase, Unreachable, Why
 
 SPEC = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS)
 ONE = scenes.spec_of(1, 0)

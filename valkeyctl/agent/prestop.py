@@ -15,13 +15,10 @@ from valkeyctl.agent.client import ErrorReply, Link, MalformedReply
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.monitor import Phase, ServerState, Watch, is_numbered
-from valkeyctl.dataplane.candidates import (
-    Candidate,
-    best_first,
-)
-from valkeyctl.dataplane.cluster.election import see_through
+from valkeyctl.dataplane.candidates import Candidate, best_first
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member, pod_name
+from valkeyctl.dataplane.steps import see_through
 from valkeyctl.kube.errors import ApiForbidden
 from valkeyctl.kube.labels import SERVES_ON_ANNOTATION, workload_name
 

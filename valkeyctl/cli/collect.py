@@ -11,17 +11,18 @@ from itertools import repeat
 
 from valkeyctl.cli.members import MemberOverview, SentinelOverview, certificate_conditions, memory_conditions
 from valkeyctl.cli.replication import facts_of_sentinels, lines_of, look_with_a_kubeconfig, sentinels_of, servers_of
-from valkeyctl.dataplane.cluster.conditions import Condition, Phase, Report, Status, report
-from valkeyctl.dataplane.cluster.observe import PATIENT_TIMEOUT_S, observe
+from valkeyctl.dataplane.cluster.conditions import Report, report
+from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import upgraded_first
 from valkeyctl.dataplane.errors import InvalidSlots, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import Member, Spec, so_many
 from valkeyctl.dataplane.plan import PlanLine
+from valkeyctl.dataplane.pool import PATIENT_TIMEOUT_S
 from valkeyctl.dataplane.replication.conditions import DatasetReport
 from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.dataplane.slots import Layout, parse_layout, planned_layout
-from valkeyctl.dataplane.view import NodeView, Role, View
+from valkeyctl.dataplane.view import Condition, NodeView, Phase, Role, Status, View
 from valkeyctl.kube.client import Api, Object, path_of
 from valkeyctl.kube.desired_cluster_state import read_declared
 from valkeyctl.kube.desired_state import DeclaredUnreadable

@@ -17,9 +17,9 @@ from rich.text import Text
 
 from valkeyctl.cli.collect import Found, Overview, find_instances, overviews, wrong
 from valkeyctl.cli.members import MemberOverview, SentinelOverview
-from valkeyctl.dataplane.cluster.conditions import Condition, Phase, Status
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import so_many
+from valkeyctl.dataplane.view import Condition, Phase, Status
 from valkeyctl.kube.client import Api, connect, path_of
 
 app = typer.Typer(no_args_is_help=True, add_completion=False, pretty_exceptions_enable=False)

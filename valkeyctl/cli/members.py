@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from valkeyctl.dataplane.certificates import judge
-from valkeyctl.dataplane.cluster.conditions import Condition, Status, few
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.progress import amount
 from valkeyctl.dataplane.replication.model import ServerView
-from valkeyctl.dataplane.view import NodeView, Role
+from valkeyctl.dataplane.tls import judge
+from valkeyctl.dataplane.view import Condition, NodeView, Role, Status, few
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.secrets import read_certificates
 

@@ -6,10 +6,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from valkeyctl.cli.members import MemberOverview, SentinelOverview
-from valkeyctl.dataplane.cluster.observe import PATIENT_TIMEOUT_S
-from valkeyctl.dataplane.cluster.plan import Steps
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.plan import Blocked, Plan, PlanLine, Round, StepT
+from valkeyctl.dataplane.pool import PATIENT_TIMEOUT_S
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ServerView
 from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelView
@@ -153,12 +152,12 @@ def _sentinel(k: SentinelState, one: Sentinel, fact: PodFacts, zones: Mapping[st
     )
 
 
-def lines_of(planned: Plan[StepT] | Steps) -> tuple[PlanLine, ...]:
+def lines_of(planned: Plan[StepT]) -> tuple[PlanLine, ...]:
     """Describe a plan's steps for display, followed by what blocks it, if anything. Empty if the plan is Done."""
     if isinstance(planned, Blocked):
         return (PlanLine(f"come to a stop: {planned.reason}. {planned.remedy}".rstrip(". ") + ".", blocked=planned),)
-    if isinstance(planned, Round | Steps):
-        steps = planned.steps if isinstance(planned, Steps) else (*planned.actions, *planned.waits)
+    if isinstance(planned, Round):
+        steps = planned.steps
         lines = (
             PlanLine(step.describe(), wait_reason=step.reason if isinstance(step, Wait) else None) for step in steps
         )

@@ -1,4 +1,4 @@
-"""Interpretation of `INFO` and `CONFIG GET`: memory, persistence errors, versions and directives. Pure."""
+"""The parser of `INFO` and `CONFIG GET` replies: fields, memory, persistence errors, versions and directives. Pure."""
 
 from __future__ import annotations
 
@@ -6,6 +6,59 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Fields. Format: https://valkey.io/commands/info/.
+
+_DATABASE = re.compile(r"db\d+")
+
+
+class StillLoading(Exception):  # noqa: N818
+    """The server is loading its dataset from disk or from its primary. `node_id` is its cluster node ID, or ""."""
+
+    def __init__(self, node_id: str = "") -> None:
+        super().__init__(node_id)
+        self.node_id = node_id
+
+
+def parse_info(reply: object) -> dict[str, str]:
+    """Parse the `name:value` lines of an `INFO` or `CLUSTER INFO` reply. Raises ValueError if it is not a string."""
+    text = reply.decode(errors="replace") if isinstance(reply, bytes) else reply
+    if not isinstance(text, str):
+        raise ValueError("the reply to INFO is not a string")  # noqa: TRY004  (malformed input, not a type error)
+    pairs = (line.partition(":") for line in text.splitlines() if not line.startswith("#"))
+    return {name: value.strip() for name, colon, value in pairs if colon}
+
+
+def parse_subfields(value: str) -> dict[str, str]:
+    """Parse a compound `INFO` value, such as `keys=1,expires=0` or `ip=10.0.0.1,port=6379,state=online`."""
+    return {name: text for name, _, text in (part.partition("=") for part in value.split(","))}
+
+
+def is_loading(info: Mapping[str, str]) -> bool:
+    """Return whether the server is loading its dataset. Raises KeyError without the `persistence` section."""
+    return info["loading"] != "0" or info.get("async_loading", "0") != "0"
+
+
+def server_version(info: Mapping[str, str]) -> str:
+    """Return the server's version, e.g. "9.1.2". Raises KeyError without the `server` section."""
+    return info.get("valkey_version") or info["redis_version"]
+
+
+def is_database(name: str) -> bool:
+    """Return whether an `INFO` field name is a keyspace entry (`db<n>`), which only non-empty databases have."""
+    return _DATABASE.fullmatch(name) is not None
+
+
+def keys_by_database(info: Mapping[str, str]) -> dict[str, int]:
+    """Return the key count of each non-empty database, e.g. `{"db0": 12}`. Raises KeyError or ValueError."""
+    return {name: int(parse_subfields(value)["keys"]) for name, value in info.items() if is_database(name)}
+
+
+def key_count(info: Mapping[str, str]) -> int:
+    """Return the number of keys in all databases. Raises KeyError or ValueError."""
+    return sum(keys_by_database(info).values())
+
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Memory usage.
@@ -48,7 +101,7 @@ class Memory:
         return not can_evict and 0 < _FULL_RATIO * self.limit <= self.counted
 
 
-def memory_of(facts: Mapping[str, str], *, keys: int, expiring: int) -> Memory | None:
+def memory_of(facts: Mapping[str, str]) -> Memory | None:
     """Return the memory usage from INFO fields, or None without the `memory` section. Raises ValueError."""
     if "maxmemory" not in facts or "used_memory" not in facts:
         return None
@@ -62,8 +115,10 @@ def memory_of(facts: Mapping[str, str], *, keys: int, expiring: int) -> Memory |
         policy=facts.get("maxmemory_policy", ""),
         used=max(0, used),
         data=max(0, used - total(*_OVERHEAD_FIELDS) - EMPTY_DATASET_BYTES),
-        keys=keys,
-        expiring=expiring,
+        keys=key_count(facts),
+        expiring=sum(
+            int(parse_subfields(value).get("expires", 0)) for name, value in facts.items() if is_database(name)
+        ),
         counted=total("used_memory") - total("mem_not_counted_for_evict"),
     )
 

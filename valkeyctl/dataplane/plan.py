@@ -9,10 +9,7 @@ from typing import ClassVar, Generic, Protocol, TypeAlias, TypeVar
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
-from valkeyctl.dataplane.steps import Action, CompletedStep, Wait
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Plan types shared by all topologies.
+from valkeyctl.dataplane.steps import CompletedStep, Wait
 
 IS_REPLACED = "its Pod is replaced, once a replica has its data"
 """The text of the wait for a member whose endpoint is `leaving`."""
@@ -72,16 +69,24 @@ class Blocked:
 class Round(Generic[StepT]):
     """The plan for one pass: steps to apply now and conditions to wait for. Applying any subset is safe.
 
-    `blocked` is the problem that will remain for the user after everything else is done.
+    Attributes:
+        blocked: The problem that will remain for the user after everything else is done.
+        to_move: The slots that must still migrate between live shards. Always empty outside a cluster.
     """
 
     actions: tuple[StepT, ...]
     waits: tuple[Wait, ...] = ()
     blocked: Blocked | None = None
+    to_move: SlotSet = EMPTY
+
+    @property
+    def steps(self) -> tuple[StepT | Wait, ...]:
+        """Return the actions followed by the waits."""
+        return (*self.actions, *self.waits)
 
     def describe(self) -> tuple[str, ...]:
         """Return one line per action and wait, for display only."""
-        return tuple(step.describe() for step in (*self.actions, *self.waits))
+        return tuple(step.describe() for step in self.steps)
 
 
 Plan: TypeAlias = Done | Blocked | Round[StepT]
@@ -108,12 +113,14 @@ class Gathered(Generic[StepT]):
         waits: Conditions that will be reached without a command.
         symptoms: Conditions that follow once everything else is fixed. Unlike waits, they do not delay `Blocked`.
         problems: Problems that the user must resolve.
+        to_move: The slots that must still migrate between live shards.
     """
 
     actions: list[StepT] = field(default_factory=list[StepT])
     waits: list[Wait] = field(default_factory=list[Wait])
     symptoms: list[Wait] = field(default_factory=list[Wait])
     problems: list[Blocked] = field(default_factory=list[Blocked])
+    to_move: SlotSet = EMPTY
 
     def do(self, step: StepT) -> None:
         """Add a step that can be applied now."""
@@ -135,10 +142,10 @@ class Gathered(Generic[StepT]):
         """Return the plan for the collected results. It is `Blocked` only if no action or wait is left."""
         blocked = together(self.problems) if self.problems else None
         if self.actions or self.waits:
-            return Round(tuple(self.actions), tuple(self.waits), blocked)
+            return Round(tuple(self.actions), tuple(self.waits), blocked, self.to_move)
         if blocked:
             return blocked
-        return Round((), tuple(self.symptoms)) if self.symptoms else Done()
+        return Round((), tuple(self.symptoms), to_move=self.to_move) if self.symptoms else Done()
 
 
 def together(problems: Iterable[Blocked]) -> Blocked:
@@ -148,17 +155,3 @@ def together(problems: Iterable[Blocked]) -> Blocked:
     remedies = dict.fromkeys(problem.remedy for problem in distinct if problem.remedy)
     passes_in_s = min((problem.passes_in_s for problem in distinct), default=0.0)
     return Blocked("; ".join(problem.reason for problem in distinct), " ".join(remedies), tuple(members), passes_in_s)
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The collector of the cluster planner.
-
-
-@dataclass
-class PlanBuilder(Gathered[Action]):
-    """A collector for the results of the cluster rules.
-
-    `to_move` holds the slots that must still migrate between live shards.
-    """
-
-    to_move: SlotSet = EMPTY

@@ -7,10 +7,11 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
-from typing import Generic, Self, TypeVar
+from typing import Generic, Protocol, Self, TypeVar
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Credentials, Dialer, Session
+from valkeyctl.dataplane.info import DiskProblem, pairs_of
 from valkeyctl.dataplane.model import Directory, Endpoint, Member, where
 from valkeyctl.dataplane.view import Absent, Unreachable, Why
 
@@ -191,6 +192,87 @@ class ConnectionPool:
             session = self._busy.pop(member, None)
         if session is not None:
             session.close()
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# One observation in any topology: timeouts, and the outcome of a query that failed.
+
+TIMEOUT_S = 2.0
+#: A longer timeout for results that are shown to the user, so that a briefly busy server is not reported as down.
+PATIENT_TIMEOUT_S = 4.0
+MAX_PARALLEL = 32
+_STOPS_WRITES = "stop-writes-on-bgsave-error"
+
+Seen = TypeVar("Seen")
+
+_WHY: tuple[tuple[type[errors.ValkeyctlError], Why], ...] = (
+    (errors.AuthFailed, Why.AUTH_FAILED),
+    (errors.RightMissing, Why.RIGHT_MISSING),
+    (errors.Loading, Why.LOADING),
+    (errors.ErrorReply, Why.ERROR_REPLY),
+    (errors.NotUnderstood, Why.NOT_UNDERSTOOD),
+    (errors.NoAnswer, Why.NO_ANSWER),
+    (errors.NotListening, Why.NOT_LISTENING),
+    (errors.ConnectFailed, Why.CONNECT_FAILED),
+)
+
+
+_TRANSIENT_REASONS = (Why.NO_ANSWER, Why.CONNECT_FAILED, Why.NOT_LISTENING)
+"""Failures that an immediate retry may resolve."""
+
+
+class _Observer(Protocol):
+    @property
+    def outcomes(self) -> Mapping[Member, object]: ...
+
+
+Looked = TypeVar("Looked", bound=_Observer)
+
+
+def patiently(once: Callable[[], Looked]) -> Looked:
+    """Call `once` to observe, and retry it once if any member timed out or could not be connected to."""
+    view = once()
+    transient = (
+        outcome
+        for outcome in view.outcomes.values()
+        if isinstance(outcome, Unreachable) and outcome.why in _TRANSIENT_REASONS
+    )
+    return once() if any(transient) else view
+
+
+def disk_trouble_of(session: Session, told: str) -> str:
+    """Return the disk problem `told` from INFO, or "" if it is a failed RDB save that does not block writes.
+
+    INFO does not include `save` or `stop-writes-on-bgsave-error`, so they are queried after a failed RDB save.
+    """
+    if told != DiskProblem.RDB_SAVE_FAILED:
+        return told
+    reply = session.ask([("CONFIG", "GET", "save", _STOPS_WRITES)])[0]
+    settings = pairs_of(reply) if isinstance(reply, list) else {}
+    return "" if settings.get("save") == "" or settings.get(_STOPS_WRITES) == "no" else told
+
+
+def outcome_of(
+    member: Member, asked: Mapping[Member, Endpoint], told: Mapping[Member, Seen | errors.ValkeyctlError]
+) -> Seen | Unreachable | Absent:
+    """Return a member's outcome in any topology, given the queried endpoints (`asked`) and their results (`told`)."""
+    outcome = told.get(member)
+    if outcome is None:
+        return Absent(member)
+    if isinstance(outcome, errors.ValkeyctlError):
+        return unreachable(asked[member], outcome)
+    return outcome
+
+
+def unreachable(endpoint: Endpoint, error: errors.ValkeyctlError) -> Unreachable:
+    """Return the outcome for a member whose query failed with `error`."""
+    why = next((why for kind, why in _WHY if isinstance(error, kind)), Why.ERROR_REPLY)
+    return Unreachable(endpoint, why, str(error), cause=error.message if error.where == where(endpoint) else "")
+
+
+def still_loading(endpoint: Endpoint) -> Unreachable:
+    """Return the outcome for a server whose INFO reports that it is still loading its AOF or RDB."""
+    return unreachable(endpoint, errors.Loading("the server still reads its dataset", where=where(endpoint)))
 
 
 # ----------------------------------------------------------------------------------------------------------------------

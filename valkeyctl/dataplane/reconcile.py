@@ -1,13 +1,13 @@
-"""The generic reconcile loop: observe, plan, apply, and repeat.
+"""The reconcile loop of all topologies: observe, plan, apply, and repeat.
 
-A topology supplies its own behavior as a `Work`. The cluster topology has a separate loop in `cluster.reconcile`,
-because its slot migrations run asynchronously across passes.
+A topology supplies its observer, planner and executor as a `Work`. The cluster also supplies `Hooks`, because its slot
+migrations keep running in the background between passes.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Generic, Protocol, TypeVar
 
@@ -15,30 +15,66 @@ from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.model import so_many
 from valkeyctl.dataplane.plan import Blocked, Done, Plan, Round, StepT
 from valkeyctl.dataplane.progress import Progress, ProgressEmitter
+from valkeyctl.dataplane.slots import EMPTY, SlotSet
+from valkeyctl.dataplane.steps import CompletedStep
+from valkeyctl.dataplane.view import View
 
-READY = "Ready: Valkey is in the declared state"
-FASTEST_S = 0.02
-SLOWEST_S = 0.25
-SLOWER = 1.3
+READY = "Ready: Valkey is in the desired state"
+MIN_POLL_S, MAX_POLL_S = 0.02, 0.25
+POLL_BACKOFF = 1.3
 """The backoff factor between passes while the plan is unchanged, because each observation loads every server."""
 SETTLE_S = 2.0
 """How long a plan must stay blocked before the loop fails. Elections and restarts cause transient states."""
-TRIES = 5
+MAX_ATTEMPTS = 5
 """How often a server may reject the same step before the loop stops retrying it."""
+RETRY_BACKOFF_S = 0.25
+"""The delay before a rejected step is retried, multiplied by its number of failures."""
+MIN_RUN_S = 1.0
+"""The minimum time that a reconcile gets, even if the shared `Deadline` has already passed."""
+_MAX_LISTED = 10
 
 ViewT = TypeVar("ViewT")
 
 
 @dataclass
-class Pace:
-    """The polling interval of a loop: short after a change, with exponential backoff while nothing changes."""
+class Deadline:
+    """The monotonic deadline `at` that all reconciles of one `pulumi up` share.
 
-    pause_s: float = FASTEST_S
+    The duration of a slot migration depends on the data, so its progress extends the deadline to `still_s` from then.
+    Progress means that a shard owns a slot for the first time, or that the source's key count for an open slot reaches
+    a new low. A flapping member or a migration that keeps restarting therefore does not extend the deadline.
+    """
 
-    def pause(self, deadline: float, *, changed: bool) -> None:
-        """Sleep until the next pass is due, but not beyond the monotonic time `deadline`."""
-        self.pause_s = FASTEST_S if changed else min(SLOWEST_S, self.pause_s * SLOWER)
-        time.sleep(max(0.0, min(self.pause_s, deadline - time.monotonic())))
+    at: float
+    still_s: float = 0.0
+    _owned: dict[int, SlotSet] = field(default_factory=dict[int, SlotSet])
+    _fewest_keys: dict[int, int] = field(default_factory=dict[int, int])
+
+    def see(self, view: View) -> None:
+        """Extend the deadline if the observation shows migration progress."""
+        progressed = [self._has_gained_slots(view), self._has_fewer_keys(view)]
+        if any(progressed):
+            self.at = max(self.at, time.monotonic() + self.still_s)
+
+    def _has_gained_slots(self, view: View) -> bool:
+        owned: dict[int, SlotSet] = {}
+        for member, node in view.nodes.items():
+            owned[member.shard] = owned.get(member.shard, EMPTY) | node.slots
+        # The first observation of a shard is the baseline, not progress.
+        gained = any(slots - self._owned.get(shard, slots) for shard, slots in owned.items())
+        self._owned |= {shard: slots | self._owned.get(shard, EMPTY) for shard, slots in owned.items()}
+        return gained
+
+    def _has_fewer_keys(self, view: View) -> bool:
+        keys = {
+            slot: node.open_slot_keys.get(slot, 0)
+            for node in view.nodes.values()
+            for slot in node.migrating
+            if slot in node.slots
+        }
+        fewer = any(count < self._fewest_keys.get(slot, 0) for slot, count in keys.items())
+        self._fewest_keys |= {slot: min(count, self._fewest_keys.get(slot, count)) for slot, count in keys.items()}
+        return fewer
 
 
 class Work(Protocol[ViewT, StepT]):
@@ -69,138 +105,203 @@ class Work(Protocol[ViewT, StepT]):
         ...
 
 
+class Hooks(Generic[ViewT, StepT]):
+    """Extension points for steps that keep running after they were applied. The defaults suit synchronous steps."""
+
+    def background_failures(self, _view: ViewT, /) -> Iterable[tuple[StepT, errors.ValkeyctlError]]:
+        """Return the steps that were accepted earlier and have failed since the previous observation."""
+        return ()
+
+    def after_plan(self, _plan: Plan[StepT], _view: ViewT, /) -> str:
+        """Track the background work before a plan is applied. Return a message if it has just finished, or ""."""
+        return ""
+
+    def records(self, applied: Sequence[StepT], _view: ViewT, /) -> tuple[CompletedStep, ...]:
+        """Return the records that report the steps applied in one pass."""
+        return tuple(step.completed() for step in applied)
+
+    def status(self, _view: ViewT, /) -> str:
+        """Return a progress line to show instead of the summary of the plan, or ""."""
+        return ""
+
+
 def run(
     work: Work[ViewT, StepT],
     *,
     deadline_s: float,
     progress: Callable[[Progress], None],
     may_go_on: Callable[[], None],
+    deadline: Deadline | None = None,
     settle_s: float = SETTLE_S,
+    hooks: Hooks[ViewT, StepT] | None = None,
 ) -> ViewT:
     """Reconcile until the plan is `Done` and return the final observation.
 
     Idempotent and resumable: if the process is killed at any point, the next run finishes the work. Writes nothing in
-    the desired state. `progress` is called on each change. `may_go_on` is called before each observation and before
-    applying steps, and stops the loop by raising. Errors from it and from `work.look` propagate.
+    the desired state. Errors from the callbacks and from observing propagate.
+
+    Args:
+        deadline_s: The maximum duration in seconds.
+        progress: Called on each change.
+        may_go_on: Called before each observation and before applying steps. Stops the loop by raising.
+        deadline: An additional, shared deadline, which may be extended while the loop runs.
 
     Raises:
         errors.Blocked: The plan stayed blocked for `settle_s` seconds, or all remaining steps exhausted their retries.
-        errors.DeadlineExceeded: `deadline_s` seconds have passed.
+        errors.DeadlineExceeded: Either deadline has passed.
     """
-    return _Run(work, may_go_on, ProgressEmitter(progress), time.monotonic() + deadline_s, settle_s).until_done()
+    emitter = ProgressEmitter(progress)
+    return _Loop(work, hooks or Hooks[ViewT, StepT](), may_go_on, emitter, deadline_s, deadline, settle_s).run()
+
+
+class _Attempts(Generic[StepT]):
+    """The history of the steps of one reconcile, which determines when each is applied or retried."""
+
+    def __init__(self) -> None:
+        self._planned_since: dict[StepT, float] = {}
+        self._applied_at: dict[StepT, float] = {}
+        self._failures: dict[StepT, int] = {}
+        #: The last error of each step that was rejected `MAX_ATTEMPTS` times.
+        self.exhausted: dict[StepT, errors.ValkeyctlError] = {}
+
+    def schedule(self, planned: Sequence[StepT]) -> tuple[list[StepT], list[StepT]]:
+        """Record the steps of a plan. Return those that are due, and those that later plans must confirm first."""
+        now = time.monotonic()
+        self._planned_since = {step: self._planned_since.get(step, now) for step in planned}
+        due: list[StepT] = []
+        unconfirmed: list[StepT] = []
+        for step in planned:
+            backoff_s = max(step.settles_in_s, RETRY_BACKOFF_S * self._failures.get(step, 0))
+            if now - self._planned_since[step] < step.sure_in_s:
+                unconfirmed.append(step)
+            elif step not in self.exhausted and now - self._applied_at.get(step, float("-inf")) >= backoff_s:
+                due.append(step)
+        return due, unconfirmed
+
+    def record_applied(self, steps: Iterable[StepT]) -> None:
+        """Start the delay before the steps may be repeated. Call it afterward, so that a slow step gets all of it."""
+        self._applied_at.update(dict.fromkeys(steps, time.monotonic()))
+
+    def record_failure(self, step: StepT, error: errors.ValkeyctlError) -> None:
+        """Count a rejection toward `MAX_ATTEMPTS`. Connection errors do not count; the next observation shows them."""
+        if isinstance(error, errors.Unreachable):
+            return
+        self._failures[step] = self._failures.get(step, 0) + 1
+        if self._failures[step] >= MAX_ATTEMPTS:
+            self.exhausted[step] = error
 
 
 @dataclass
-class _Run(Generic[ViewT, StepT]):
+class _Loop(Generic[ViewT, StepT]):
     work: Work[ViewT, StepT]
+    hooks: Hooks[ViewT, StepT]
     may_go_on: Callable[[], None]
-    teller: ProgressEmitter
-    deadline: float
+    emitter: ProgressEmitter
+    timeout_s: float
+    shared_deadline: Deadline | None
     settle_s: float
-    taken_at: dict[StepT, float] = field(default_factory=dict[StepT, float])
-    called_for_since: dict[StepT, float] = field(default_factory=dict[StepT, float])
-    failures: dict[StepT, int] = field(default_factory=dict[StepT, int])
-    hopeless: dict[StepT, errors.ValkeyctlError] = field(default_factory=dict[StepT, errors.ValkeyctlError])
-    blocked_since: float | None = None
-    pace: Pace = field(default_factory=Pace)
 
-    def until_done(self) -> ViewT:
+    def __post_init__(self) -> None:
+        self._started_at = time.monotonic()
+        self._attempts = _Attempts[StepT]()
+        self._blocked_since: float | None = None
+
+    @property
+    def _deadline(self) -> float:
+        """Return the earlier of the loop's own deadline and the shared one."""
+        own = self._started_at + self.timeout_s
+        if self.shared_deadline is None:
+            return own
+        return min(own, max(self.shared_deadline.at, self._started_at + MIN_RUN_S))
+
+    def run(self) -> ViewT:
         previous_plan: Plan[StepT] | None = None
+        poll_s = MIN_POLL_S
         while True:
             self.may_go_on()
             view = self.work.look()
-            current_plan = self.work.decide(view)
-            if isinstance(current_plan, Done):
-                self.teller.say(READY, (), ready=True)
+            self._report_failures(self.hooks.background_failures(view), ())
+            plan = self.work.decide(view)
+            if message := self.hooks.after_plan(plan, view):
+                self.emitter.say(message, ())
+            if isinstance(plan, Done):
+                self.emitter.say(READY, (), ready=True)
                 return view
-            if isinstance(current_plan, Blocked):
-                self._wait_blocked(current_plan, view)
+            if isinstance(plan, Blocked):
+                self._wait_blocked(plan, view)
             else:
-                self.blocked_since = None
-                self._apply(current_plan, view)
-            self._check_deadline(current_plan, view)
-            self.pace.pause(self.deadline, changed=current_plan != previous_plan)
-            previous_plan = current_plan
+                self._blocked_since = None
+                self._apply(plan, view)
+                self._check_retries_exhausted(plan, view)
+            self._check_deadline(plan, view)
+            poll_s = MIN_POLL_S if plan != previous_plan else min(MAX_POLL_S, poll_s * POLL_BACKOFF)
+            time.sleep(max(0.0, min(poll_s, self._deadline - time.monotonic())))
+            previous_plan = plan
 
-    def _apply(self, what: Round[StepT], view: ViewT) -> None:
-        now = time.monotonic()
-        self.called_for_since = {step: self.called_for_since.get(step, now) for step in what.actions}
-        due = [step for step in what.actions if self._is_due(step, now)]
-        # Announce steps that are still waiting for their `sure_in_s` to pass.
-        unconfirmed = [step for step in what.actions if now - self.called_for_since[step] < step.sure_in_s]
-        waiting = (*(f"about to: {step.describe()}" for step in unconfirmed), *(wait.describe() for wait in what.waits))
+    def _apply(self, plan: Round[StepT], view: ViewT) -> None:
+        due, unconfirmed = self._attempts.schedule(plan.actions)
+        waiting = (*(f"about to: {step.describe()}" for step in unconfirmed), *(wait.describe() for wait in plan.waits))
         failed: Mapping[StepT, errors.ValkeyctlError] = {}
         if due:
             self.may_go_on()
             failed = self.work.carry_out(due)
-            # Record the end time, so that a slow step still gets its full `settles_in_s`.
-            self.taken_at.update(dict.fromkeys(due, time.monotonic()))
-        done = tuple(step.completed() for step in due if step not in failed)
-        self.teller.say(self._summary(what, view), waiting, new=done)
-        for step, error in failed.items():
-            self.teller.say(f"{step.describe()}: {error}", waiting)
-            self._count_failure(step, error)
-        self._check_retries_exhausted(what, view)
+            self._attempts.record_applied(due)
+        records = self.hooks.records([step for step in due if step not in failed], view)
+        self.emitter.say(self.hooks.status(view) or self._summary(plan, view), waiting, new=records)
+        self._report_failures(failed.items(), waiting)
 
-    def _is_due(self, step: StepT, now: float) -> bool:
-        if step in self.hopeless or now - self.called_for_since[step] < step.sure_in_s:
-            return False
-        backoff_s = max(step.settles_in_s, 0.25 * self.failures.get(step, 0))
-        return now - self.taken_at.get(step, float("-inf")) >= backoff_s
+    def _report_failures(self, failed: Iterable[tuple[StepT, errors.ValkeyctlError]], waiting: tuple[str, ...]) -> None:
+        for step, error in failed:
+            self.emitter.say(f"{step.describe()}: {error}", waiting)
+            self._attempts.record_failure(step, error)
 
-    def _count_failure(self, step: StepT, error: errors.ValkeyctlError) -> None:
-        """Count a rejected step toward `TRIES`. Connection errors do not count; the next observation shows them."""
-        if isinstance(error, errors.Unreachable):
-            return
-        self.failures[step] = self.failures.get(step, 0) + 1
-        if self.failures[step] >= TRIES:
-            self.hopeless[step] = error
-
-    def _check_retries_exhausted(self, what: Round[StepT], view: ViewT) -> None:
+    def _check_retries_exhausted(self, plan: Round[StepT], view: ViewT) -> None:
         """Raise `errors.Blocked` if nothing is left but steps that have exhausted their retries."""
-        if not self.hopeless or what.waits or any(step not in self.hopeless for step in what.actions):
+        exhausted = self._attempts.exhausted
+        if plan.waits or not plan.actions or any(step not in exhausted for step in plan.actions):
             return
-        step = next(step for step in what.actions if step in self.hopeless)
-        error = self.hopeless[step]
+        step = plan.actions[0]
+        error = exhausted[step]
         raise errors.Blocked(
-            f"{step.describe()} failed {TRIES} times: {error.problem}",
+            f"{step.describe()} failed {MAX_ATTEMPTS} times",
             where=error.where,
+            cause=error.problem,
             remedy=error.remedy,
             view=view,
-            done=self.teller.done,
+            done=self.emitter.done,
         ) from error
 
-    def _wait_blocked(self, what: Blocked, view: ViewT) -> None:
+    def _wait_blocked(self, plan: Blocked, view: ViewT) -> None:
         now = time.monotonic()
-        self.blocked_since = self.blocked_since or now
-        self.teller.say(f"Blocked: {what.reason}", ())
-        if now - self.blocked_since >= max(self.settle_s, what.passes_in_s):
-            raise errors.Blocked(what.reason, remedy=what.remedy, view=view, done=self.teller.done)
+        self._blocked_since = self._blocked_since or now
+        self.emitter.say(f"Blocked: {plan.reason}", ())
+        if now - self._blocked_since >= max(self.settle_s, plan.passes_in_s):
+            raise errors.Blocked(plan.reason, remedy=plan.remedy, view=view, done=self.emitter.done)
 
-    def _check_deadline(self, what: Round[StepT] | Blocked, view: ViewT) -> None:
-        if time.monotonic() < self.deadline:
+    def _check_deadline(self, plan: Round[StepT] | Blocked, view: ViewT) -> None:
+        if time.monotonic() < self._deadline:
             return
-        blocked = what if isinstance(what, Blocked) else what.blocked
-        details = [wait.describe() for wait in what.waits] if isinstance(what, Round) else []
-        details += [f"{step.describe()} failed: {error.problem}" for step, error in self.hopeless.items()]
-        missing = "; ".join(details[:10]) or "; ".join(what.describe()[:10] if isinstance(what, Round) else ())
-        parts = [missing, blocked.reason if blocked else ""]
+        remaining = plan if isinstance(plan, Round) else Round[StepT]((), blocked=plan)
+        details = [wait.describe() for wait in remaining.waits]
+        details += [f"{step.describe()} failed: {error.problem}" for step, error in self._attempts.exhausted.items()]
+        blocked = remaining.blocked
+        parts = ["; ".join((details or remaining.describe())[:_MAX_LISTED]), blocked.reason if blocked else ""]
         pending = ". ".join(part for part in parts if part)
-        listed = what.waits[:10] if isinstance(what, Round) else ()
         raise errors.DeadlineExceeded(
-            f"the declared state wasn't reached in time. {pending}",
-            pending=pending,
-            wait_reasons=frozenset(wait.reason for wait in listed),
+            "timed out before reaching the desired state",
             where=self.work.name,
+            cause=pending,
             remedy=blocked.remedy if blocked else "",
+            pending=pending,
+            wait_reasons=frozenset(wait.reason for wait in remaining.waits[:_MAX_LISTED]),
             view=view,
-            done=self.teller.done,
+            done=self.emitter.done,
         )
 
-    def _summary(self, what: Round[StepT], view: ViewT) -> str:
+    def _summary(self, plan: Round[StepT], view: ViewT) -> str:
         summary = self.work.summarize(view)
-        if what.actions:
-            return f"{summary}; {so_many(len(what.actions), 'step')}"
-        first = what.waits[0].describe() if what.waits else ""
-        more = f" and {len(what.waits) - 1} more" if len(what.waits) > 1 else ""
+        if plan.actions:
+            return f"{summary}; {so_many(len(plan.actions), 'step')}"
+        first = plan.waits[0].describe() if plan.waits else ""
+        more = f" and {len(plan.waits) - 1} more" if len(plan.waits) > 1 else ""
         return f"{summary}; {first}{more}"

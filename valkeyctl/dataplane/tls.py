@@ -1,4 +1,4 @@
-"""TLS certificates and contexts of servers and their clients."""
+"""TLS certificates of servers and their clients: SSL contexts and validation."""
 
 from __future__ import annotations
 
@@ -7,11 +7,14 @@ import os
 import ssl
 import sys
 import tempfile
-from collections.abc import Generator
+import time
+from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from pathlib import Path
+from typing import Any
 
+# ----------------------------------------------------------------------------------------------------------------------
 # TLS certificates and SSL contexts.
 #
 # All members of an instance and the clients that manage them use the same certificate, because the servers are also
@@ -85,3 +88,86 @@ def _as_file(text: str) -> Generator[str]:
         yield name
     finally:
         Path(name).unlink()
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Validation with OpenSSL, before a server loads the certificates.
+
+#: A certificate expires soon if less than `SOON_S` seconds and less than `SOON_PART` of its lifetime remain. Automatic
+#: renewal should have happened by then.
+SOON_S, SOON_PART = 10 * 86400.0, 0.2
+
+
+@dataclass(frozen=True)
+class CertificateCheck:
+    """The result of validating certificates.
+
+    Attributes:
+        problem: Why the certificates are unusable, or "".
+        lacking: The requested DNS names that the certificate does not cover.
+        until: The expiry time for display if it is soon, otherwise "".
+        refused_by_some: Why clients with strict X.509 verification, such as Python 3.13, reject them, or "".
+    """
+
+    problem: str = ""
+    lacking: Sequence[str] = ()
+    until: str = ""
+    refused_by_some: str = ""
+
+
+def judge(certificates: Certificates, names: Iterable[str] = ()) -> CertificateCheck:
+    """Validate the certificates for members with the DNS names `names`.
+
+    Runs a mutual TLS handshake in memory, because every member is both a server and a client.
+    """
+    try:
+        peer_cert = _handshake(certificates, ssl.VERIFY_DEFAULT)
+    except ssl.SSLError as error:
+        return CertificateCheck(_describe_error(error))
+    dns_names = [str(name) for kind, name in peer_cert.get("subjectAltName", ()) if kind == "DNS"]
+    lacking = tuple(name for name in names if not any(_covers(pattern, name) for pattern in dns_names))
+    not_before, not_after = (ssl.cert_time_to_seconds(peer_cert[key]) for key in ("notBefore", "notAfter"))
+    soon = not_after - time.time() < min(SOON_S, SOON_PART * (not_after - not_before))
+    until = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(not_after)) if soon else ""
+    try:
+        _handshake(certificates, ssl.VERIFY_X509_STRICT)
+    except ssl.SSLError as error:
+        return CertificateCheck("", lacking, until, _describe_error(error))
+    return CertificateCheck("", lacking, until)
+
+
+def _handshake(certificates: Certificates, flags: ssl.VerifyFlags) -> dict[str, Any]:
+    """Run a mutual TLS handshake and return the server's certificate. Raises ssl.SSLError if either side fails."""
+    client, server = (context_of(certificates, side) for side in (ssl.PROTOCOL_TLS_CLIENT, ssl.PROTOCOL_TLS_SERVER))
+    for side in (client, server):
+        load_pair(side, certificates.certificate, certificates.key)
+    client.check_hostname, server.verify_mode = False, ssl.CERT_REQUIRED
+    client.verify_flags |= flags
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client_ssl = client.wrap_bio(to_client, to_server)
+    server_ssl = server.wrap_bio(to_server, to_client, server_side=True)
+    waiting = [client_ssl, server_ssl]
+    for _ in range(10):  # a handshake needs two or three iterations
+        for peer in tuple(waiting):
+            try:
+                peer.do_handshake()
+                waiting.remove(peer)
+            except ssl.SSLWantReadError:
+                pass
+        if not waiting:
+            return dict(client_ssl.getpeercert() or {})
+    raise ssl.SSLError("the greeting doesn't come to an end")
+
+
+def _describe_error(error: ssl.SSLError) -> str:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return error.verify_message
+    if getattr(error, "reason", "") == "KEY_VALUES_MISMATCH":
+        return "the key is another one's"
+    return "it isn't readable"
+
+
+def _covers(pattern: str, name: str) -> bool:
+    """Return whether the certificate name `pattern` matches `name`, exactly or with `*` as its first label."""
+    first, _, rest = pattern.lower().partition(".")
+    return pattern.lower() == name or (first == "*" and rest == name.partition(".")[2])

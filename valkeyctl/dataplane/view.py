@@ -1,11 +1,12 @@
-"""Records of an observation: one per member, which is either reachable, unreachable or absent."""
+"""Observed state: one record per member (reachable, unreachable or absent), and the phase and conditions."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cached_property
+from typing import Protocol
 
 from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.model import Endpoint, Member
@@ -75,6 +76,14 @@ class ReplicaLink:
     syncing: bool
     was_up: bool
     down_s: int = field(default=0, compare=False)
+
+    @classmethod
+    def from_info(cls, info: Mapping[str, str]) -> ReplicaLink:
+        """Return the link state in a replica's `INFO replication` fields. Raises KeyError or ValueError."""
+        up = info["master_link_status"] == "up"
+        # The field is present only while the link is down. -1 means that it has not been up since the server started.
+        down_s = int(info.get("master_link_down_since_seconds", "-1"))
+        return cls(up, info["master_sync_in_progress"] == "1", was_up=up or down_s >= 0, down_s=max(0, down_s))
 
 
 class JobState(StrEnum):
@@ -250,3 +259,70 @@ class View:
     def domains(self) -> frozenset[str]:
         """Return the instance's DNS domains: the members' host names without their first label."""
         return frozenset(endpoint.host.partition(".")[2] for endpoint in self.endpoints.values())
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The phase and conditions that each topology derives from an observation.
+
+DISKS = "DisksWritten"
+
+
+class Phase(StrEnum):
+    """The one-word summary of an instance's state."""
+
+    INITIALIZING = "Initializing"
+    REBALANCING = "Rebalancing"
+    READY = "Ready"
+    DEGRADED = "Degraded"
+    FAILED = "Failed"
+    PAUSED = "Paused"
+    UNREACHABLE = "Unreachable"
+
+
+class Status(StrEnum):
+    """The status of a condition, with the values that Kubernetes uses."""
+
+    TRUE = "True"
+    FALSE = "False"
+    UNKNOWN = "Unknown"
+
+
+@dataclass(frozen=True)
+class Condition:
+    """A Kubernetes-style condition. `reason` is one CamelCase word; `message` is for display and empty when True."""
+
+    type: str
+    status: Status
+    reason: str
+    message: str = ""
+
+
+class _Writes(Protocol):
+    @property
+    def member(self) -> Member: ...
+    @property
+    def disk_trouble(self) -> str: ...
+
+
+def disks_written(nodes: Iterable[_Writes]) -> Condition:
+    """Return the DisksWritten condition. It applies only to members with PVCs."""
+    failing = [f"{node.member}: {node.disk_trouble}" for node in nodes if node.disk_trouble]
+    if not failing:
+        return Condition(DISKS, Status.TRUE, "AllWritten")
+    message = f"{few(failing)}; it refuses writes until there is room: `persistence.size` can grow"
+    return Condition(DISKS, Status.FALSE, "WriteFailed", message)
+
+
+def not_ready(amiss: Sequence[Condition]) -> Condition:
+    """Return Ready=False for an instance whose plan is done but that has unhealthy conditions (at least one)."""
+    message = "; ".join(
+        f"{condition.type} is {condition.status} ({condition.message or condition.reason})" for condition in amiss
+    )
+    return Condition("Ready", Status.FALSE, amiss[0].reason, message)
+
+
+def few(texts: Iterable[str]) -> str:
+    """Join the first five texts and count the rest, to keep the status short."""
+    items = list(texts)
+    more = f"; and {len(items) - 5} more" if len(items) > 5 else ""
+    return "; ".join(items[:5]) + more

@@ -5,10 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping, Sequence
 
-from valkeyctl.dataplane.cluster.conditions import Condition, Status
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import Sentinel
-from valkeyctl.dataplane.view import Unreachable, Why
+from valkeyctl.dataplane.view import Condition, Status, Unreachable, Why
 from valkeyctl.kube.client import age_s
 from valkeyctl.kube.labels import SENTINEL_CONTAINER, SERVER_CONTAINER
 from valkeyctl.kube.pods import NO_WORKLOAD, NODE_LOST, NOT_SELECTED, OUT_OF_MEMORY, SCALED_DOWN, TERMINATING, PodFacts

@@ -10,7 +10,6 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from valkeyctl.dataplane.client import Credentials, Dialer
-from valkeyctl.dataplane.cluster.conditions import Condition, Status
 from valkeyctl.dataplane.model import Address, Endpoint, Member, pod_name
 from valkeyctl.dataplane.model import Directory as MemberDirectory
 from valkeyctl.dataplane.plan import Done, Plan
@@ -25,6 +24,7 @@ from valkeyctl.dataplane.sentinel.observe import observe as observe_sentinels
 from valkeyctl.dataplane.sentinel.plan import plan as plan_sentinels
 from valkeyctl.dataplane.sentinel.state import ReportedPrimary, word_of
 from valkeyctl.dataplane.sentinel.steps import Action as SentinelAction
+from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.discovery import Directory, SentinelDirectory, SentinelHosts
 from valkeyctl.kube.endpointslices import Wanted, filled, slice_path, wanted, write_endpoints

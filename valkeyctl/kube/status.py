@@ -11,8 +11,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from valkeyctl.dataplane.cluster.conditions import Condition, Status
 from valkeyctl.dataplane.model import member_of_host
+from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.client import Api, Object, path_of
 from valkeyctl.kube.desired_cluster_state import remove_declared
 from valkeyctl.kube.desired_state import declared_formed

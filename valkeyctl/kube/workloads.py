@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 
-from valkeyctl.dataplane.cluster.conditions import Condition, Status
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.client import Api, Object, path_of, terminating
 from valkeyctl.kube.discovery import Directory, NamedDirectory
 from valkeyctl.kube.errors import ApiBusy, ApiConflict, ApiForbidden, ApiNotFound

@@ -11,11 +11,10 @@ from typing import Any, Protocol
 
 from valkeyctl.dataplane.client import Dialer, Session
 from valkeyctl.dataplane.client import Session as Talk
-from valkeyctl.dataplane.cluster.observe import MAX_PARALLEL, TIMEOUT_S
 from valkeyctl.dataplane.errors import ErrorReply, ValkeyctlError
 from valkeyctl.dataplane.info import differing, directive, pairs_of
 from valkeyctl.dataplane.model import Endpoint, Member, one_line
-from valkeyctl.dataplane.pool import ConnectionPool
+from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.kube.client import Api, Object, path_of
 from valkeyctl.kube.discovery import Directory
 from valkeyctl.kube.errors import KubeError

@@ -10,23 +10,23 @@ from typing import Any, Protocol, TypeVar
 
 from valkeyctl.dataplane.client import Dialer
 from valkeyctl.dataplane.cluster.capacity import Crowded, crowded
-from valkeyctl.dataplane.cluster.conditions import Condition, Phase, Report, Status, report
+from valkeyctl.dataplane.cluster.conditions import Report, report
 from valkeyctl.dataplane.cluster.migrate import giving, weigh
-from valkeyctl.dataplane.cluster.observe import PATIENT_TIMEOUT_S, observe
-from valkeyctl.dataplane.cluster.plan import Steps, plan
+from valkeyctl.dataplane.cluster.observe import observe
+from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import upgraded_first
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import line_of, numbers_of
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Endpoint, Member, Spec
-from valkeyctl.dataplane.plan import Blocked, Done, PlanLine
-from valkeyctl.dataplane.pool import ConnectionPool, fan_out
+from valkeyctl.dataplane.plan import Blocked, Done, PlanLine, Round
+from valkeyctl.dataplane.pool import PATIENT_TIMEOUT_S, ConnectionPool, fan_out
 from valkeyctl.dataplane.progress import Weight
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.observe import observe as observe_dataset
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, describe_layout, planned_layout, union
 from valkeyctl.dataplane.steps import Switchover
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import Condition, Phase, Status, View
 from valkeyctl.kube.client import Api, Object
 from valkeyctl.kube.desired_cluster_state import read_declared
 from valkeyctl.kube.desired_state import DeclaredUnreadable
@@ -368,9 +368,9 @@ def look(
     # A misplaced primary is pending work, but does not make the cluster unhealthy.
     health = report(replace(spec, primaries={}), view)
     planned = plan(upgraded_first(spec, view, outdated=outdated), view)
-    steps = planned.steps if isinstance(planned, Steps) else ()
+    steps = planned.steps if isinstance(planned, Round) else ()
     todo = tuple(PlanLine(step.describe()) for step in steps if not isinstance(step, Switchover))
-    if not isinstance(planned, Steps | Done):
+    if not isinstance(planned, Round | Done):
         todo = (PlanLine(f"{planned.reason}. {planned.remedy}", blocked=planned),)
     drained: list[str] = []
     if isinstance(planned, Done) and spec.leaving:

@@ -7,8 +7,8 @@ from collections.abc import Callable, Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
-from valkeyctl.dataplane.cluster.conditions import Phase
 from valkeyctl.dataplane.model import so_many
+from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube.client import Api, Object, path_of, terminating
 from valkeyctl.kube.errors import ApiConflict, ApiError, ApiForbidden, ApiNotFound
 from valkeyctl.kube.labels import (

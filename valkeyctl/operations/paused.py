@@ -9,10 +9,10 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, TypeVar
 
-from valkeyctl.dataplane.cluster.conditions import Condition, Phase
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import so_many
 from valkeyctl.dataplane.slots import describe_layout
+from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.client import Api, Object
 from valkeyctl.kube.desired_cluster_state import write_declared
 from valkeyctl.kube.discovery import Directory

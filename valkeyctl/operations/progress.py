@@ -7,11 +7,11 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
-from valkeyctl.dataplane.cluster.conditions import Condition, Phase
-from valkeyctl.dataplane.cluster.reconcile import Deadline
 from valkeyctl.dataplane.errors import DeadlineExceeded, Interrupted, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.progress import Progress
+from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.dataplane.steps import CompletedStep
+from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.errors import KubeError, LeaseHeld
 from valkeyctl.kube.pod_diagnosis import advice, trouble, with_pods

@@ -6,13 +6,12 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 
-from valkeyctl.dataplane.cluster.plan import Plan, Steps, plan
-from valkeyctl.dataplane.cluster.reconcile import Deadline
+from valkeyctl.dataplane.cluster.plan import Plan, plan
 from valkeyctl.dataplane.cluster.rollout import plan_roles, upgraded_first
 from valkeyctl.dataplane.errors import Blocked, DeadlineExceeded
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Done
-from valkeyctl.dataplane.reconcile import SETTLE_S
+from valkeyctl.dataplane.plan import Done, Round
+from valkeyctl.dataplane.reconcile import SETTLE_S, Deadline
 from valkeyctl.dataplane.steps import CompletedStep, Wait
 from valkeyctl.dataplane.view import View
 from valkeyctl.kube.client import Api, Object, path_of
@@ -295,7 +294,7 @@ class MovingRoles:
 
 
 def _only_waits(what: Plan) -> bool:
-    return isinstance(what, Steps) and not what.actions
+    return isinstance(what, Round) and not what.actions
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -379,7 +378,7 @@ class Rollout:
         step = plan_roll(spec, view, states(self.pods.facts), self.terms)
         if not isinstance(step, Replace) or self.pods.replace(step):
             return Done()
-        return Steps((Wait(step.members[0], MAY_GO),))
+        return Round((), (Wait(step.members[0], MAY_GO),))
 
     def _place_primaries(self, view: View) -> View:
         """Switch primaries over to their final members, based on where the Pods run after the rollout.

@@ -6,18 +6,15 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Protocol, TypeVar
 
-from valkeyctl.dataplane.candidates import (
-    Candidate,
-    switchover_target,
-)
-from valkeyctl.dataplane.cluster.plan import Plan, Steps, plan
+from valkeyctl.dataplane.candidates import Candidate, switchover_target
+from valkeyctl.dataplane.cluster.plan import Plan, plan
 from valkeyctl.dataplane.cluster.replicas import can_hand_over, owner_of
 from valkeyctl.dataplane.cluster.rollout import upgraded_first
 from valkeyctl.dataplane.cluster.shards import Shard, decide_shards, owns_nothing
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.info import line_of, numbers_of
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Blocked, Done
+from valkeyctl.dataplane.plan import Blocked, Done, Round
 from valkeyctl.dataplane.steps import Switchover
 from valkeyctl.dataplane.view import NodeView, Role, View
 from valkeyctl.kube.pods import PodFacts
@@ -229,7 +226,7 @@ def _unhealthy_members(k: ClusterState, what: Plan, pods: Mapping[Member, PodSta
     unknown = {member for member in k.spec.members if member not in pods}
     if isinstance(what, Done):
         return frozenset(absent | unknown)
-    if isinstance(what, Steps) and what.blocked is None:
+    if isinstance(what, Round) and what.blocked is None:
         in_plan = {member for step in what.steps for member in _affected_members(k, step)}
         return frozenset(absent | unknown | in_plan)
     return frozenset(k.spec.members)
@@ -272,7 +269,7 @@ def _replaceable(
 def _wait_reason(what: Plan, pods: Mapping[Member, PodState], troubled: frozenset[Member]) -> str:
     if isinstance(what, Blocked):
         return what.reason
-    if isinstance(what, Steps):
+    if isinstance(what, Round):
         return "; ".join([*what.describe()[:3], *([what.blocked.reason] if what.blocked else [])])
     missing = [str(member) for member in sorted(troubled) if member not in pods or not pods[member].exists]
     return f"Pods are missing: {', '.join(missing)}" if missing else "Pods are being replaced"

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from valkeyctl.dataplane.cluster.capacity_check import CapacityCheck
+from valkeyctl.dataplane.cluster.capacity import CapacityCheck
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.reconcile import converge
 from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_retreat

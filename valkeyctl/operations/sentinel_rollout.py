@@ -10,10 +10,9 @@ from typing import Any, Self
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Credentials, Dialer, Session
-from valkeyctl.dataplane.cluster.observe import MAX_PARALLEL, TIMEOUT_S
 from valkeyctl.dataplane.errors import AuthFailed, DeadlineExceeded, ValkeyctlError
 from valkeyctl.dataplane.model import CLIENT_PORT, Endpoint, Member, where
-from valkeyctl.dataplane.pool import ConnectionPool
+from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.sentinel import observe
 from valkeyctl.dataplane.sentinel.model import (
     CLIENTS_KEY,

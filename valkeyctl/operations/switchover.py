@@ -10,11 +10,10 @@ from typing import Protocol
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Dialer
-from valkeyctl.dataplane.cluster.observe import MAX_PARALLEL, TIMEOUT_S
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.plan import Done, Plan, Round
-from valkeyctl.dataplane.pool import ConnectionPool
+from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.reconcile import run as run_loop
 from valkeyctl.dataplane.replication.election import ReplicationState

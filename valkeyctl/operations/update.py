@@ -8,19 +8,20 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from valkeyctl.dataplane.cluster.capacity_check import CapacityCheck
-from valkeyctl.dataplane.cluster.conditions import DISKS, Phase, Report, Status, report
+from valkeyctl.dataplane.cluster.capacity import CapacityCheck
+from valkeyctl.dataplane.cluster.conditions import Report, report
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.plan import Plan
-from valkeyctl.dataplane.cluster.reconcile import Deadline, converge
+from valkeyctl.dataplane.cluster.reconcile import converge
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import numbers_of
 from valkeyctl.dataplane.model import Spec, so_many
 from valkeyctl.dataplane.progress import Progress
+from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.dataplane.slots import describe_layout
 from valkeyctl.dataplane.steps import AssignSlots
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import DISKS, Phase, Status, View
 from valkeyctl.kube.desired_cluster_state import write_declared
 from valkeyctl.kube.discovery import with_blank
 from valkeyctl.kube.lock import Lease

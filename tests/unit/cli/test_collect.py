@@ -17,11 +17,11 @@ from tests.unit.kube.pod_builders import PODS, SETS, pod, unschedulable, waiting
 from valkeyctl.cli.collect import Overview, find_instances, wrong
 from valkeyctl.cli.main import _amiss, _remarks, app, code_of
 from valkeyctl.cli.replication import lines_of
-from valkeyctl.dataplane.cluster.conditions import Condition, Status
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.plan import Blocked, Done, PlanLine, Round
 from valkeyctl.dataplane.steps import Wait
+from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.errors import ApiForbidden
 from valkeyctl.kube.status import Declared, FailureDetails, InstanceStatus, write_status

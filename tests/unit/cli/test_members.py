@@ -6,9 +6,8 @@ import pytest
 
 from tests.unit.dataplane.cluster.views import S00, S01, S10, absent, change, formed
 from valkeyctl.cli.members import memory_conditions
-from valkeyctl.dataplane.cluster.conditions import Status
 from valkeyctl.dataplane.info import Memory
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import Status, View
 
 MB = 1_000_000
 

@@ -16,7 +16,7 @@ from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.plan import Blocked, Done, Gathered, Plan, Round
 from valkeyctl.dataplane.pool import MemberTracker
 from valkeyctl.dataplane.progress import Progress
-from valkeyctl.dataplane.reconcile import TRIES, run
+from valkeyctl.dataplane.reconcile import MAX_ATTEMPTS, run
 from valkeyctl.dataplane.steps import AtMember, Wait
 from valkeyctl.dataplane.view import Absent, Unreachable, Why
 
@@ -140,9 +140,9 @@ def test_what_a_server_refuses_again_and_again_ends_it_and_the_rest_is_done_befo
     work = Counting(decide, {bad: refused})
     with pytest.raises(errors.Blocked) as raised:
         go(work)
-    assert (raised.value.problem, raised.value.where) == (f"add bad failed {TRIES} times: no", "there")
+    assert (raised.value.problem, raised.value.where) == (f"add bad failed {MAX_ATTEMPTS} times: no", "there")
     assert raised.value.done == ("add good",)
-    assert work.taken.count(bad) == TRIES
+    assert work.taken.count(bad) == MAX_ATTEMPTS
 
 
 def test_who_cannot_be_reached_shows_at_the_next_look_and_is_no_failure_of_the_step() -> None:
@@ -150,7 +150,7 @@ def test_who_cannot_be_reached_shows_at_the_next_look_and_is_no_failure_of_the_s
     work = Counting(up_to(1), {step: errors.ConnectFailed("gone")})
     with pytest.raises(errors.DeadlineExceeded):
         go(work, deadline_s=0.5)
-    assert work.taken.count(step) > TRIES
+    assert work.taken.count(step) > MAX_ATTEMPTS
 
 
 def test_a_plan_is_blocked_only_when_it_stays_so() -> None:

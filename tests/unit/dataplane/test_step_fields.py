@@ -10,7 +10,7 @@ from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import S00, S01, S10, S11, S21
 from tests.unit.dataplane.replication import test_plan_rules as group
 from valkeyctl.dataplane import steps
-from valkeyctl.dataplane.cluster.plan import Steps, plan
+from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.plan import Round
@@ -20,7 +20,7 @@ from valkeyctl.dataplane.replication.plan import plan as plan_replication
 
 def wait_reasons(planned: object) -> dict[Member, WaitReason]:
     """Return the reason of each member's wait, leaving out `WaitReason.OTHER`."""
-    assert isinstance(planned, Steps | Round)
+    assert isinstance(planned, Round)
     return {wait.member: wait.reason for wait in planned.waits if wait.reason is not WaitReason.OTHER}
 
 

@@ -7,9 +7,9 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import SETS, workload
-from valkeyctl.dataplane.cluster.conditions import Condition, Status
 from valkeyctl.dataplane.model import Spec
 from valkeyctl.dataplane.slots import planned_layout
+from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.desired_cluster_state import DeclaredState, read_declared, write_declared
 from valkeyctl.kube.errors import ApiNotFound

@@ -7,8 +7,8 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, let_go, pod, unschedulable, waiting, workload
-from valkeyctl.dataplane.cluster.conditions import Status
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.view import Status
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.discovery import Directory
 from valkeyctl.kube.errors import ApiBusy

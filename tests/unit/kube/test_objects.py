@@ -9,7 +9,7 @@ import pytest
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import workload
 from valkeyctl.dataplane.client import Credentials
-from valkeyctl.dataplane.cluster.conditions import Condition, Status
+from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube import status
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.errors import ApiBusy, ApiConflict, ApiError, OwnedByOthers, SecretMissing

@@ -6,9 +6,10 @@ from dataclasses import dataclass, field, replace
 
 from tests.unit.dataplane.cluster.views import formed
 from tests.unit.dataplane.cluster.world import Unsafe, World
-from valkeyctl.dataplane.cluster.plan import Plan, Steps, plan
+from valkeyctl.dataplane.cluster.plan import Plan, plan
 from valkeyctl.dataplane.cluster.rollout import plan_roles, upgraded_first
 from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.plan import Round
 from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.operations.rollout_plan import Finished, MoveRoles, Next, PodState, Replace, Terms, plan_roll
 
@@ -49,7 +50,7 @@ class Scene:
         """Simulate a reconcile: apply the plan until it has no more steps."""
         for _ in range(MOST_STEPS):
             next_plan = self.plan()
-            if not isinstance(next_plan, Steps) or not next_plan.actions:
+            if not isinstance(next_plan, Round) or not next_plan.actions:
                 break
             for step in next_plan.actions:
                 self.world.take(step)
@@ -69,7 +70,7 @@ class Scene:
                 self.world.check()
         elif isinstance(step, MoveRoles):
             wanted = replace(self.spec, primaries=step.primaries)
-            while isinstance(next_plan := plan_roles(wanted, self.world.view()), Steps) and next_plan.actions:
+            while isinstance(next_plan := plan_roles(wanted, self.world.view()), Round) and next_plan.actions:
                 for action in next_plan.actions:
                     self.world.take(action)
                 self.world.settle()

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from tests.unit.dataplane.cluster.views import absent, change, formed
 from tests.unit.operations.rollout_world import spec_of
-from valkeyctl.dataplane.cluster.plan import Steps, plan
+from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Done
+from valkeyctl.dataplane.plan import Done, Round
 from valkeyctl.dataplane.steps import Switchover
 from valkeyctl.dataplane.view import ReplicaLink
 from valkeyctl.kube.workloads import Placement
@@ -212,7 +212,7 @@ def test_the_specification_names_who_is_to_be_primary_and_handovers_get_there() 
         spec = spread_roles(SPEC, world.view(), placement, prefer_zero=False)
         if isinstance(what := plan(spec, world.view()), Done):
             break
-        assert isinstance(what, Steps)
+        assert isinstance(what, Round)
         handed = [step for step in what.actions if isinstance(step, Switchover)]
         assert len(handed) == 1
         world.take(handed[0])

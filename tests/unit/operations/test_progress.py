@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.dataplane.cluster.conditions import Phase
-from valkeyctl.dataplane.cluster.reconcile import Deadline
 from valkeyctl.dataplane.errors import Blocked, DeadlineExceeded, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.reconcile import Deadline
+from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube.client import connect
 from valkeyctl.kube.pods import PodFacts
 from valkeyctl.kube.status import Recorder

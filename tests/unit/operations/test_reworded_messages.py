@@ -18,14 +18,14 @@ from tests.unit.kube.pod_builders import PODS, SETS, pod, waiting, workload
 from valkeyctl.agent.reconcile.heal import ReconcileReporter
 from valkeyctl.cli import collect
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.cluster.conditions import Phase
-from valkeyctl.dataplane.cluster.observe import unreachable
-from valkeyctl.dataplane.cluster.reconcile import Deadline
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Endpoint, Member, where
 from valkeyctl.dataplane.plan import PlanLine, Round
+from valkeyctl.dataplane.pool import unreachable
 from valkeyctl.dataplane.progress import Progress
+from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.dataplane.steps import AssignSlots, CompletedStep, DropSlots, TakeOver, Wait
+from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube import pods
 from valkeyctl.kube.client import connect
 from valkeyctl.kube.discovery import Directory

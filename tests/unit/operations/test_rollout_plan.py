@@ -10,8 +10,9 @@ from hypothesis import strategies as st
 
 from tests.unit.dataplane.cluster.views import absent, change, formed, unreachable
 from tests.unit.operations.rollout_world import Scene, scene, spec_of
-from valkeyctl.dataplane.cluster.plan import Steps, plan
+from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.plan import Round
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
 from valkeyctl.dataplane.view import View
 from valkeyctl.operations.rollout_plan import (
@@ -153,7 +154,7 @@ def test_shards_that_leave_are_emptied_first_and_are_no_part_of_the_roll() -> No
     world.become(replace(spec_of(3, 1), layout=planned_layout(3, before.layout)))
     pods = {member: PodState(member, outdated=True) for member in world.spec.members}
     waited: set[int] = set()
-    while isinstance(what := plan(world.spec, world.view()), Steps):
+    while isinstance(what := plan(world.spec, world.view()), Round):
         step = plan_roll(world.spec, world.view(), pods, Terms())
         assert isinstance(step, Await)
         waited |= {action.member.shard for action in what.actions}

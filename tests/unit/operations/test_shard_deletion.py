@@ -14,10 +14,10 @@ from tests.unit.dataplane.cluster.world import World
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, workload
 from tests.unit.kube.test_objects import owned
-from valkeyctl.dataplane.cluster.plan import Steps, plan
+from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
-from valkeyctl.dataplane.plan import Done
+from valkeyctl.dataplane.plan import Done, Round
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
 from valkeyctl.dataplane.view import NodeView, Role, View
 from valkeyctl.kube.errors import ApiUnreachable
@@ -133,7 +133,7 @@ def cut_short(*, since_9: bool) -> World:
     world.phases = lambda: 3  # slots are opened and their keys sent, and none is given over
     while True:
         what = plan(world.spec, world.view())
-        assert isinstance(what, Steps)
+        assert isinstance(what, Round)
         for step in what.actions:
             world.take(step)
         if any(node.importing or node.is_moving_slots for node in world.view().nodes.values()):

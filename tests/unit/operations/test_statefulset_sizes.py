@@ -6,9 +6,10 @@ from tests.unit.dataplane.cluster.test_properties import advance, finish
 from tests.unit.dataplane.cluster.world import World
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import SETS, workload
-from valkeyctl.dataplane.cluster.plan import Steps, plan
+from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.plan import Round
 from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.dataplane.view import Absent, View
@@ -45,7 +46,7 @@ def test_a_shard_makes_room_once_it_has_left(fake: FakeApi) -> None:
     told: list[CompletedStep] = []
     while not told:
         what = plan(world.spec, world.view())
-        assert isinstance(what, Steps)
+        assert isinstance(what, Round)
         advance(world, what)
         world.settle()
         told = make_room(directory, ClusterState(world.spec, world.view()))
@@ -66,7 +67,7 @@ def test_a_shard_has_left_though_one_of_its_pods_never_found_a_place() -> None:
     assert shards_that_left(ClusterState(world.spec, world.view())) == ()
     for _ in range(20):
         what = plan(world.spec, world.view())
-        assert isinstance(what, Steps)
+        assert isinstance(what, Round)
         advance(world, what)
         world.settle()
     assert shards_that_left(ClusterState(world.spec, world.view())) == (3,)

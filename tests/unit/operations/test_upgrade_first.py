@@ -11,10 +11,10 @@ from tests.unit.dataplane.cluster.test_properties import some_of
 from tests.unit.dataplane.cluster.views import change_all
 from tests.unit.dataplane.cluster.world import PHASES
 from tests.unit.operations.rollout_world import Scene, scene, spec_of
-from valkeyctl.dataplane.cluster.plan import Steps, plan
+from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import upgraded_first
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Done
+from valkeyctl.dataplane.plan import Done, Round
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
 from valkeyctl.dataplane.steps import MigrateSlots, MoveKeys
 from valkeyctl.operations.rollout_plan import Finished, PodState, slots_come_last
@@ -35,7 +35,7 @@ def spec_from(made: Scene, shards: int) -> Spec:
 
 
 def moves(what: object) -> list[MoveKeys | MigrateSlots]:
-    actions = what.actions if isinstance(what, Steps) else ()
+    actions = what.actions if isinstance(what, Round) else ()
     return [step for step in actions if isinstance(step, MoveKeys | MigrateSlots)]
 
 
@@ -113,7 +113,7 @@ def test_slots_that_stay_are_no_fault_and_those_without_an_owner_are_given_away(
 
 def up_to_done(made: Scene) -> None:
     for _ in range(50):
-        if not isinstance(what := plan(made.world.spec, made.world.view()), Steps):
+        if not isinstance(what := plan(made.world.spec, made.world.view()), Round):
             break
         for step in what.actions:
             made.world.take(step)
@@ -142,7 +142,7 @@ def test_whatever_is_declared_after_an_interruption_the_next_run_ends_it(
             case _:
                 made.declare(spec_from(made, data.draw(st.integers(1, 4), "shards")), NEW)
                 continue
-        if isinstance(what, Steps):
+        if isinstance(what, Round):
             steps = some_of(data, what).actions if len(what.actions) < 50 else what.actions
             for step in steps:
                 made.world.take(step)

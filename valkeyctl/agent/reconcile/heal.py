@@ -14,7 +14,7 @@ from valkeyctl.agent.peers import certificates
 from valkeyctl.agent.reconcile.outcome import End, ReconcileResult, why_not
 from valkeyctl.agent.runtime import Runtime
 from valkeyctl.dataplane.client import Credentials, Dialer, DirectDialer
-from valkeyctl.dataplane.cluster.conditions import Condition, Phase, report
+from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.plan import Plan, plan
 from valkeyctl.dataplane.cluster.reconcile import converge
@@ -24,7 +24,7 @@ from valkeyctl.dataplane.plan import Blocked, Done
 from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.slots import describe_layout, uncovered
 from valkeyctl.dataplane.steps import TakeOver
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import Condition, Phase, View
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.desired_cluster_state import DeclaredState
 from valkeyctl.kube.discovery import NamedDirectory, with_blank

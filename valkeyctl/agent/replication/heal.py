@@ -20,7 +20,6 @@ from valkeyctl.agent.reconcile.lock import Held
 from valkeyctl.agent.reconcile.outcome import End, ReconcileResult, why_not
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Credentials, Dialer, DirectDialer
-from valkeyctl.dataplane.cluster.conditions import Condition, Phase
 from valkeyctl.dataplane.errors import Interrupted, ValkeyctlError
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.plan import Blocked, Done, Plan, Round, together
@@ -37,7 +36,7 @@ from valkeyctl.dataplane.sentinel.conditions import SentinelReport
 from valkeyctl.dataplane.sentinel.conditions import report as sentinel_report
 from valkeyctl.dataplane.sentinel.model import OPERATOR, SENTINEL, Parameters, SentinelSpec, sentinel
 from valkeyctl.dataplane.sentinel.observe import observe as observe_sentinels
-from valkeyctl.dataplane.view import Unreachable
+from valkeyctl.dataplane.view import Condition, Phase, Unreachable
 from valkeyctl.kube.desired_state import DeclaredDataset, DeclaredSentinels
 from valkeyctl.kube.discovery import NamedDirectory
 from valkeyctl.kube.endpointslices import ensure_endpoints

@@ -8,11 +8,10 @@ from collections.abc import Mapping, Sequence
 from valkeyctl.dataplane import errors, steps
 from valkeyctl.dataplane.client import Command, Dialer, Session
 from valkeyctl.dataplane.cluster import parse
-from valkeyctl.dataplane.cluster.election import see_through
 from valkeyctl.dataplane.cluster.migrate import Move, carry_out_moves
 from valkeyctl.dataplane.model import Endpoint, Member, where
 from valkeyctl.dataplane.pool import ConnectionPool
-from valkeyctl.dataplane.steps import Action, Step
+from valkeyctl.dataplane.steps import Action, see_through
 
 COMMANDS_NEEDED: tuple[str, ...] = (
     "cluster|nodes",
@@ -70,7 +69,7 @@ _HOW: Mapping[type[Action], tuple[str, ...]] = {
 }
 
 
-def apply(step: Step, endpoints: Mapping[Member, Endpoint], dialer: Dialer, *, timeout_s: float = 2.0) -> None:
+def apply(step: Action, endpoints: Mapping[Member, Endpoint], dialer: Dialer, *, timeout_s: float = 2.0) -> None:
     """Apply one step to its member. Repeating a step that has already taken effect is not an error.
 
     Connects only to addresses in `endpoints`. Raises `errors.Unreachable`, `errors.Refused` or `errors.ErrorReply`.
@@ -82,18 +81,16 @@ def apply(step: Step, endpoints: Mapping[Member, Endpoint], dialer: Dialer, *, t
 
 
 def apply_all(
-    links: ConnectionPool, todo: Sequence[Step], endpoints: Mapping[Member, Endpoint]
-) -> Mapping[Step, errors.ValkeyctlError]:
+    links: ConnectionPool, todo: Sequence[Action], endpoints: Mapping[Member, Endpoint]
+) -> Mapping[Action, errors.ValkeyctlError]:
     """Apply steps to all members in parallel; the steps of one member are pipelined in order.
 
     Returns the failed steps with their errors. A failure does not stop the other steps.
     """
     by_member: dict[Member, list[Action]] = defaultdict(list)
     moves: list[Move] = []
-    failed: dict[Step, errors.ValkeyctlError] = {}
+    failed: dict[Action, errors.ValkeyctlError] = {}
     for step in todo:
-        if isinstance(step, steps.Wait):
-            continue
         missing = next((m for m in _involved_members(step) if m not in endpoints), None)
         if missing is not None:
             failed[step] = errors.ConnectFailed(f"{missing} has no Pod with an address", where=step.describe())
@@ -102,7 +99,7 @@ def apply_all(
         else:
             by_member[step.member].append(step)
 
-    def talk(session: Session) -> Mapping[Step, errors.ValkeyctlError]:
+    def talk(session: Session) -> Mapping[Action, errors.ValkeyctlError]:
         return _apply_on_member(session, by_member[session.endpoint.member], endpoints)
 
     for member, result in links.each({member: endpoints[member] for member in by_member}, talk).items():
@@ -113,14 +110,14 @@ def apply_all(
 
 def _apply_on_member(
     session: Session, todo: Sequence[Action], endpoints: Mapping[Member, Endpoint]
-) -> Mapping[Step, errors.ValkeyctlError]:
+) -> Mapping[Action, errors.ValkeyctlError]:
     if any(isinstance(step, steps.Switchover) for step in todo):
         # After a full sync, the primary holds back the replication stream until the replica sends REPLCONF ACK, which
         # it does once a second. Requesting the ACK cuts the switchover's write pause from 0.7 s to 0.05 s (measured).
         session.tell(parse.SAY_HOW_FAR)
     commands = [(step, command) for step in todo for command in _commands(step, endpoints)]
     replies = session.ask([command for _, command in commands])
-    failed: dict[Step, errors.ValkeyctlError] = {}
+    failed: dict[Action, errors.ValkeyctlError] = {}
     for (step, _), reply in zip(commands, replies, strict=True):
         if isinstance(reply, errors.ValkeyctlError) and step not in failed and not _already_applied(step, reply):
             failed[step] = reply
@@ -186,7 +183,7 @@ def _subcommand_unknown(error: errors.ValkeyctlError) -> bool:
     return isinstance(error, errors.ErrorReply) and "wrong number of arguments" in error.problem
 
 
-def _flush_persisted_keys(session: Session, step: Step) -> Mapping[Step, errors.ValkeyctlError]:
+def _flush_persisted_keys(session: Session, step: Action) -> Mapping[Action, errors.ValkeyctlError]:
     """Run FLUSHALL on a node that is now an empty primary, to clear its AOF and RDB.
 
     A detached or reset replica drops its keys from memory but not from disk. After a restart it would load them and
@@ -199,7 +196,7 @@ def _flush_persisted_keys(session: Session, step: Step) -> Mapping[Step, errors.
     return {} if error is None else {step: error}
 
 
-def _detach_by_reset(session: Session, step: steps.Detach) -> Mapping[Step, errors.ValkeyctlError]:
+def _detach_by_reset(session: Session, step: steps.Detach) -> Mapping[Action, errors.ValkeyctlError]:
     """Detach a replica with `CLUSTER RESET SOFT`, the only way before Valkey 9.0. Fails if it is not a replica."""
     nodes_reply = session.ask([parse.WHO])[0]
     if not (isinstance(nodes_reply, bytes) and parse.is_replica(nodes_reply)):

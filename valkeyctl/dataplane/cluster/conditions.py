@@ -2,52 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from enum import StrEnum
-from typing import Protocol
 
 from valkeyctl.dataplane.cluster.membership import agrees, knows
-from valkeyctl.dataplane.cluster.plan import Plan, Steps, plan
+from valkeyctl.dataplane.cluster.plan import Plan, plan
 from valkeyctl.dataplane.cluster.replicas import in_sync
 from valkeyctl.dataplane.cluster.shards import Shard, decide_shards
 from valkeyctl.dataplane.cluster.state import ClusterState, Kind
 from valkeyctl.dataplane.model import Member, Spec, pod_name
-from valkeyctl.dataplane.plan import Blocked, Done
+from valkeyctl.dataplane.plan import Blocked, Done, Round
 from valkeyctl.dataplane.slots import Layout, union
-from valkeyctl.dataplane.view import Absent, NodeView, Role, View
-
-DISKS = "DisksWritten"
-
-
-class Phase(StrEnum):
-    """The one-word summary of an instance's state."""
-
-    INITIALIZING = "Initializing"
-    REBALANCING = "Rebalancing"
-    READY = "Ready"
-    DEGRADED = "Degraded"
-    FAILED = "Failed"
-    PAUSED = "Paused"
-    UNREACHABLE = "Unreachable"
-
-
-class Status(StrEnum):
-    """The status of a condition, with the values that Kubernetes uses."""
-
-    TRUE = "True"
-    FALSE = "False"
-    UNKNOWN = "Unknown"
-
-
-@dataclass(frozen=True)
-class Condition:
-    """A Kubernetes-style condition. `reason` is one CamelCase word; `message` is for display and empty when True."""
-
-    type: str
-    status: Status
-    reason: str
-    message: str = ""
+from valkeyctl.dataplane.view import (
+    DISKS,
+    Absent,
+    Condition,
+    NodeView,
+    Phase,
+    Role,
+    Status,
+    View,
+    disks_written,
+    few,
+    not_ready,
+)
 
 
 @dataclass(frozen=True)
@@ -136,7 +114,7 @@ def _phase(k: ClusterState, what: Plan) -> Phase:
         return Phase.READY
     covered = len(union(k.owned.values())) == len(union(k.spec.layout))
     serving = covered and all(node.state_ok for node in k.nodes.values())
-    if serving and isinstance(what, Steps) and what.to_move:
+    if serving and isinstance(what, Round) and what.to_move:
         return Phase.REBALANCING
     if serving and (k.spec.formed or isinstance(what, Blocked)):
         return Phase.DEGRADED
@@ -234,30 +212,6 @@ def _serving(k: ClusterState) -> Condition:
     return _unless_missing(k, "Serving", "ClusterOk")
 
 
-class _Writes(Protocol):
-    @property
-    def member(self) -> Member: ...
-    @property
-    def disk_trouble(self) -> str: ...
-
-
-def disks_written(nodes: Iterable[_Writes]) -> Condition:
-    """Return the DisksWritten condition. It applies only to members with PVCs."""
-    failing = [f"{node.member}: {node.disk_trouble}" for node in nodes if node.disk_trouble]
-    if not failing:
-        return Condition(DISKS, Status.TRUE, "AllWritten")
-    message = f"{few(failing)}; it refuses writes until there is room: `persistence.size` can grow"
-    return Condition(DISKS, Status.FALSE, "WriteFailed", message)
-
-
-def not_ready(amiss: Sequence[Condition]) -> Condition:
-    """Return Ready=False for an instance whose plan is done but that has unhealthy conditions (at least one)."""
-    message = "; ".join(
-        f"{condition.type} is {condition.status} ({condition.message or condition.reason})" for condition in amiss
-    )
-    return Condition("Ready", Status.FALSE, amiss[0].reason, message)
-
-
 def _unless_missing(k: ClusterState, kind: str, reason: str) -> Condition:
     """Return a True condition, or Unknown if a required member did not respond."""
     if not k.awaited:
@@ -283,10 +237,3 @@ def _member(k: ClusterState, shards: Sequence[Shard], member: Member) -> MemberR
         in_sync=outcome.role is Role.PRIMARY or (primary is not None and in_sync(outcome, primary)),
         version=outcome.version,
     )
-
-
-def few(texts: Iterable[str]) -> str:
-    """Join the first five texts and count the rest, to keep the status short."""
-    items = list(texts)
-    more = f"; and {len(items) - 5} more" if len(items) > 5 else ""
-    return "; ".join(items[:5]) + more

@@ -9,8 +9,8 @@ from ipaddress import ip_address
 from valkeyctl.dataplane.cluster.shards import Shard
 from valkeyctl.dataplane.cluster.state import PATIENCE_S, ClusterState, Kind, StaleNode
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Blocked, PlanBuilder
-from valkeyctl.dataplane.steps import Forget, Introduce, Leave, LeaveForeignCluster, Remind, SetEpoch
+from valkeyctl.dataplane.plan import Blocked, Gathered
+from valkeyctl.dataplane.steps import Action, Forget, Introduce, Leave, LeaveForeignCluster, Remind, SetEpoch
 from valkeyctl.dataplane.view import JobState, NodeView, Role
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -24,7 +24,7 @@ double the load. Gossip is slower to update the address of a known node, so thos
 """
 
 
-def introduce_members(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder, *, apart: Set[Member]) -> None:
+def introduce_members(k: ClusterState, shards: Sequence[Shard], found: Gathered[Action], *, apart: Set[Member]) -> None:
     """Plan a `CLUSTER MEET` for each pair of members that do not know each other, except for those in `apart`.
 
     Meeting a single seed would leave the rest to gossip, which takes a second or more; direct MEETs take a fifth of
@@ -60,7 +60,7 @@ def introduce_members(k: ClusterState, shards: Sequence[Shard], found: PlanBuild
                 found.do(Introduce(node.member, other.member))
 
 
-def remind_of_slots(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder) -> bool:
+def remind_of_slots(k: ClusterState, shards: Sequence[Shard], found: Gathered[Action]) -> bool:
     """Plan for primaries to announce their slots to peers with an outdated view. Return whether all nodes agree.
 
     Otherwise the peer would be updated only by the next ping, which may take half the node timeout.
@@ -148,7 +148,7 @@ def _normalize_ip(address: str) -> str:
 # Scale-in: remove the members of a leaving shard once it is drained.
 
 
-def release_members(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder) -> None:
+def release_members(k: ClusterState, shards: Sequence[Shard], found: Gathered[Action]) -> None:
     """Plan a `CLUSTER RESET HARD` for each drained leaving member, primary or replica.
 
     The other nodes then forget its old ID like that of any node that is gone. The reset must come first: `CLUSTER
@@ -187,7 +187,7 @@ def _is_drained_and_missing(k: ClusterState, ghost: StaleNode) -> bool:
     return ghost.node_id not in k.lost and ghost.member.shard not in k.draining
 
 
-def _forget_drained(k: ClusterState, ghost: StaleNode, found: PlanBuilder, *, election_due: bool) -> None:
+def _forget_drained(k: ClusterState, ghost: StaleNode, found: Gathered[Action], *, election_due: bool) -> None:
     """Forget an unreachable leaving member, so that it cannot rejoin with old data if its PVC is reused.
 
     A node that its peers still reach would rejoin by itself. They get `PATIENCE_S` to detect a failure; if they do not,
@@ -226,7 +226,7 @@ def has_open_slots(node: NodeView, ghost: StaleNode) -> bool:
 # CLUSTER FORGET: remove nodes that are permanently gone, but never one whose data may still be recovered.
 
 
-def forget_the_gone(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder) -> None:
+def forget_the_gone(k: ClusterState, shards: Sequence[Shard], found: Gathered[Action]) -> None:
     """Plan a `CLUSTER FORGET` for every permanently gone node, on every member that knows it.
 
     A node is kept while it is the recorded owner of slots that a replica may take over, because forgetting it would
@@ -290,7 +290,7 @@ TAKEN_BACK_S = 20.0
 """How long to wait for a foreign node to be reclaimed by its own agents or by a `pulumi up` of the same stack."""
 
 
-def keep_to_ours(k: ClusterState, found: PlanBuilder) -> bool:
+def keep_to_ours(k: ClusterState, found: Gathered[Action]) -> bool:
     """Plan the separation from foreign nodes, and return whether the other rules may run.
 
     They may not if a step could affect a foreign cluster or two members have the same node ID. They may if the foreign
@@ -320,7 +320,7 @@ def keep_to_ours(k: ClusterState, found: PlanBuilder) -> bool:
     return not (leaving or entangled or silent)
 
 
-def _refuse_duplicate_ids(k: ClusterState, found: PlanBuilder) -> bool:
+def _refuse_duplicate_ids(k: ClusterState, found: Gathered[Action]) -> bool:
     """Add a problem for members that share a node ID, and return whether there are any."""
     duplicates = [m for m, node in k.nodes.items() if k.view.member_of_id[node.node_id] != m]
     for member in duplicates:
@@ -335,7 +335,7 @@ def _refuse_duplicate_ids(k: ClusterState, found: PlanBuilder) -> bool:
 
 
 def _refuse_foreign(
-    ghost: StaleNode, tellers: Sequence[Member], remedy: str, passes_in_s: float, found: PlanBuilder
+    ghost: StaleNode, tellers: Sequence[Member], remedy: str, passes_in_s: float, found: Gathered[Action]
 ) -> None:
     if tellers:
         owns = f", which owns slots {ghost.claims}" if ghost.claims else ""

@@ -2,40 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
-from typing import Protocol, TypeVar
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Dialer, Reply, Session
 from valkeyctl.dataplane.cluster import parse
-from valkeyctl.dataplane.info import DiskProblem, pairs_of
 from valkeyctl.dataplane.model import Endpoint, Member, Spec, member_of_host, where
-from valkeyctl.dataplane.pool import ConnectionPool
-from valkeyctl.dataplane.view import Absent, NodeView, Outcome, Unreachable, View, Why
-
-TIMEOUT_S = 2.0
-#: A longer timeout for results that are shown to the user, so that a briefly busy server is not reported as down.
-PATIENT_TIMEOUT_S = 4.0
-MAX_PARALLEL = 32
-_STOPS_WRITES = "stop-writes-on-bgsave-error"
-
-Seen = TypeVar("Seen")
-
-_WHY: tuple[tuple[type[errors.ValkeyctlError], Why], ...] = (
-    (errors.AuthFailed, Why.AUTH_FAILED),
-    (errors.RightMissing, Why.RIGHT_MISSING),
-    (errors.Loading, Why.LOADING),
-    (errors.ErrorReply, Why.ERROR_REPLY),
-    (errors.NotUnderstood, Why.NOT_UNDERSTOOD),
-    (errors.NoAnswer, Why.NO_ANSWER),
-    (errors.NotListening, Why.NOT_LISTENING),
-    (errors.ConnectFailed, Why.CONNECT_FAILED),
+from valkeyctl.dataplane.pool import (
+    MAX_PARALLEL,
+    TIMEOUT_S,
+    ConnectionPool,
+    disk_trouble_of,
+    outcome_of,
+    patiently,
+    still_loading,
+    unreachable,
 )
-
-
-_TRANSIENT_REASONS = (Why.NO_ANSWER, Why.CONNECT_FAILED, Why.NOT_LISTENING)
-"""Failures that an immediate retry may resolve."""
+from valkeyctl.dataplane.view import NodeView, Outcome, View
 
 
 def observe(
@@ -58,25 +42,6 @@ def observe(
             return observe_over(links, spec, endpoints)
 
     return patiently(once)
-
-
-class _Observer(Protocol):
-    @property
-    def outcomes(self) -> Mapping[Member, object]: ...
-
-
-Looked = TypeVar("Looked", bound=_Observer)
-
-
-def patiently(once: Callable[[], Looked]) -> Looked:
-    """Call `once` to observe, and retry it once if any member timed out or could not be connected to."""
-    view = once()
-    transient = (
-        outcome
-        for outcome in view.outcomes.values()
-        if isinstance(outcome, Unreachable) and outcome.why in _TRANSIENT_REASONS
-    )
-    return once() if any(transient) else view
 
 
 def observe_over(links: ConnectionPool, spec: Spec, endpoints: Mapping[Member, Endpoint]) -> View:
@@ -126,41 +91,6 @@ def _refuse_another(endpoint: Endpoint, host: str) -> None:
     other = member_of_host(endpoint.instance, host)
     if other not in (None, endpoint.member):
         raise errors.ConnectFailed(f"{other} answers there now", where=where(endpoint))
-
-
-def disk_trouble_of(session: Session, told: str) -> str:
-    """Return the disk problem `told` from INFO, or "" if it is a failed RDB save that does not block writes.
-
-    INFO does not include `save` or `stop-writes-on-bgsave-error`, so they are queried after a failed RDB save.
-    """
-    if told != DiskProblem.RDB_SAVE_FAILED:
-        return told
-    reply = session.ask([("CONFIG", "GET", "save", _STOPS_WRITES)])[0]
-    settings = pairs_of(reply) if isinstance(reply, list) else {}
-    return "" if settings.get("save") == "" or settings.get(_STOPS_WRITES) == "no" else told
-
-
-def outcome_of(
-    member: Member, asked: Mapping[Member, Endpoint], told: Mapping[Member, Seen | errors.ValkeyctlError]
-) -> Seen | Unreachable | Absent:
-    """Return a member's outcome in any topology, given the queried endpoints (`asked`) and their results (`told`)."""
-    outcome = told.get(member)
-    if outcome is None:
-        return Absent(member)
-    if isinstance(outcome, errors.ValkeyctlError):
-        return unreachable(asked[member], outcome)
-    return outcome
-
-
-def unreachable(endpoint: Endpoint, error: errors.ValkeyctlError) -> Unreachable:
-    """Return the outcome for a member whose query failed with `error`."""
-    why = next((why for kind, why in _WHY if isinstance(error, kind)), Why.ERROR_REPLY)
-    return Unreachable(endpoint, why, str(error), cause=error.message if error.where == where(endpoint) else "")
-
-
-def still_loading(endpoint: Endpoint) -> Unreachable:
-    """Return the outcome for a server whose INFO reports that it is still loading its AOF or RDB."""
-    return unreachable(endpoint, errors.Loading("the server still reads its dataset", where=where(endpoint)))
 
 
 def _with_open_slot_keys(links: ConnectionPool, view: View) -> View:

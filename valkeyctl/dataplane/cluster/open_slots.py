@@ -15,13 +15,13 @@ from valkeyctl.dataplane.cluster.replicas import all_is_heard
 from valkeyctl.dataplane.cluster.shards import Shard
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Blocked, PlanBuilder
+from valkeyctl.dataplane.plan import Blocked, Gathered
 from valkeyctl.dataplane.slots import SlotSet
-from valkeyctl.dataplane.steps import CloseSlot, MoveKeys, counted
+from valkeyctl.dataplane.steps import Action, CloseSlot, MoveKeys, counted
 from valkeyctl.dataplane.view import NodeView, Role
 
 
-def close_open_slots(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder) -> None:
+def close_open_slots(k: ClusterState, shards: Sequence[Shard], found: Gathered[Action]) -> None:
     """Plan to finish or close every open slot on every node, including replicas.
 
     A slot that is migrating to its desired shard is left to `move_slots` if `Spec.may_move` is set.
@@ -89,7 +89,7 @@ class Roles:
     takers: set[Member]
 
     @classmethod
-    def of(cls, k: ClusterState, found: PlanBuilder) -> Roles:
+    def of(cls, k: ClusterState, found: Gathered[Action]) -> Roles:
         """Return the roles in the running atomic migrations and in the `MoveKeys` steps planned so far."""
         roles = cls(set(), set())
         for node in k.view.nodes.values():
@@ -146,7 +146,7 @@ def on_the_way(k: ClusterState, owner: NodeView, to: NodeView) -> SlotSet:
 
 
 def _resolve_slot(
-    k: ClusterState, shards: Sequence[Shard], slot: int, openers: Sequence[NodeView], found: PlanBuilder
+    k: ClusterState, shards: Sequence[Shard], slot: int, openers: Sequence[NodeView], found: Gathered[Action]
 ) -> tuple[Member, Member] | None:
     """Plan how to resolve one open slot. Return the source and target if the caller should finish its migration."""
     owner = next((k.nodes[member] for member, slots in k.owned.items() if slot in slots), None)

@@ -6,13 +6,23 @@ reply raises ValueError, KeyError or IndexError, which the caller converts to `e
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, cast
 
-from valkeyctl.dataplane.info import EMPTY_DATASET_BYTES, disk_trouble, memory_of, writes_log
+from valkeyctl.dataplane.info import (
+    EMPTY_DATASET_BYTES,
+    StillLoading,
+    disk_trouble,
+    is_loading,
+    key_count,
+    keys_by_database,
+    memory_of,
+    parse_info,
+    server_version,
+    writes_log,
+)
 from valkeyctl.dataplane.model import Endpoint
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, union
 from valkeyctl.dataplane.view import Job, JobState, NodeView, Peer, ReplicaLink, Role
@@ -44,15 +54,6 @@ _FINAL_JOB_STATES = {
     "canceled": JobState.FAILED,
 }
 _NO_PRIMARY = "-"
-_DATABASE = re.compile(r"db\d+")
-
-
-class StillLoading(Exception):  # noqa: N818  (a state, not an error)
-    """The server with the ID `node_id` is loading its dataset from disk or from its primary."""
-
-    def __init__(self, node_id: str) -> None:
-        super().__init__(node_id)
-        self.node_id = node_id
 
 
 def node_view(endpoint: Endpoint, replies: Sequence[bytes], node_timeout: object = None) -> NodeView:
@@ -61,13 +62,12 @@ def node_view(endpoint: Endpoint, replies: Sequence[bytes], node_timeout: object
     Raises StillLoading if the server is loading, and ValueError, KeyError or IndexError for a malformed reply.
     """
     nodes = _nodes(replies[0].decode())
-    cluster, info = _fields(replies[1].decode()), _fields(replies[2].decode())
+    cluster, info = parse_info(replies[1]), parse_info(replies[2])
     myself = nodes.myself
-    if info["loading"] != "0" or info.get("async_loading", "0") != "0":
+    if is_loading(info):
         raise StillLoading(myself.node_id)
     replica = info["role"] == "slave"
-    databases = {name: text for name, text in info.items() if _DATABASE.fullmatch(name)}
-    keys = _all_keys(info)
+    databases = keys_by_database(info)
     return NodeView(
         endpoint=endpoint,
         node_id=myself.node_id,
@@ -77,20 +77,20 @@ def node_view(endpoint: Endpoint, replies: Sequence[bytes], node_timeout: object
         config_epoch=myself.config_epoch,
         current_epoch=int(cluster["cluster_current_epoch"]),
         state_ok=cluster["cluster_state"] == "ok",
-        version=info.get("valkey_version") or info["redis_version"],
-        keys=keys,
+        version=server_version(info),
+        keys=sum(databases.values()),
         offset=int(info["slave_repl_offset"] if replica else info["master_repl_offset"]),
         replication_id=info["master_replid"],
-        link=_link(info) if replica else None,
+        link=ReplicaLink.from_info(info) if replica else None,
         peers=nodes.peers,
         migrating=nodes.migrating,
         importing=nodes.importing,
         node_timeout_ms=_config_number(node_timeout),
-        other_databases=any(name != "db0" and _keys(text) for name, text in databases.items()),
+        other_databases=any(name != "db0" and keys for name, keys in databases.items()),
         dataset_bytes=int(info.get("used_memory_dataset", "0")),
         disk_trouble=disk_trouble(info),
         writes_log=writes_log(info),
-        memory=memory_of(info, keys=keys, expiring=_all_keys(info, "expires")),
+        memory=memory_of(info),
     )
 
 
@@ -144,16 +144,14 @@ def bytes_per_key(told: object) -> float:
 
     Raises ValueError or LookupError for a malformed reply.
     """
-    if not isinstance(told, bytes):
-        raise ValueError("an answer of another kind")  # noqa: TRY004  (malformed input, not a type error)
-    info = _fields(told.decode())
-    dataset, keys = int(info["used_memory_dataset"]), _all_keys(info)
+    info = parse_info(told)
+    dataset, keys = int(info["used_memory_dataset"]), key_count(info)
     return max(0, dataset - EMPTY_DATASET_BYTES) / keys if keys else 0.0
 
 
 def dataset_bytes(told: bytes) -> int:
     """Return `used_memory_dataset` from the reply to `DATASET`."""
-    return int(_fields(told.decode())["used_memory_dataset"])
+    return int(parse_info(told)["used_memory_dataset"])
 
 
 def is_replica(told: bytes) -> bool:
@@ -163,7 +161,7 @@ def is_replica(told: bytes) -> bool:
 
 def is_primary(info: bytes) -> bool:
     """Return whether the server is a primary according to its `INFO replication` reply."""
-    return _fields(info.decode())["role"] != "slave"
+    return parse_info(info)["role"] != "slave"
 
 
 def is_empty_primary(who: object, databases: object) -> bool:
@@ -171,11 +169,7 @@ def is_empty_primary(who: object, databases: object) -> bool:
     if not (isinstance(who, bytes) and isinstance(databases, bytes)):
         return False
     myself = _nodes(who.decode()).myself
-    return (
-        myself.role is Role.PRIMARY
-        and not myself.slots
-        and not any(map(_DATABASE.fullmatch, _fields(databases.decode())))
-    )
+    return myself.role is Role.PRIMARY and not myself.slots and not keys_by_database(parse_info(databases))
 
 
 def node_table(text: str) -> tuple[Peer, Mapping[str, Peer]]:
@@ -277,31 +271,6 @@ def _peer(told: tuple[str, str, str, str, str, str, str]) -> Peer:
 def _span(text: str) -> SlotSet:
     first, dash, last = text.partition("-")
     return SlotSet.span(int(first), int(last if dash else first))
-
-
-def _fields(text: str) -> dict[str, str]:
-    """Parse the `name:value` lines of `INFO` and `CLUSTER INFO`."""
-    pairs = (line.partition(":") for line in text.splitlines() if line and not line.startswith("#"))
-    return {name: value.strip() for name, colon, value in pairs if colon}
-
-
-def _all_keys(info: Mapping[str, str], which: str = "keys") -> int:
-    """Sum the `INFO keyspace` counter `which` ("keys" or "expires") over all databases."""
-    return sum(_keys(text, which) for name, text in info.items() if _DATABASE.fullmatch(name))
-
-
-def _keys(text: str, which: str = "keys") -> int:
-    counts = dict(part.split("=", 1) for part in text.split(","))
-    return int(counts[which])
-
-
-def _link(info: Mapping[str, str]) -> ReplicaLink:
-    up = info["master_link_status"] == "up"
-    # The field is present only while the link is down. -1 means that it has not been up since the server started.
-    down_s = int(info.get("master_link_down_since_seconds", "-1"))
-    return ReplicaLink(
-        up=up, syncing=info["master_sync_in_progress"] == "1", was_up=up or down_s >= 0, down_s=max(0, down_s)
-    )
 
 
 def _config_number(reply: object) -> int | None:

@@ -6,16 +6,20 @@ from collections.abc import Callable, Collection, Mapping
 from typing import TypeVar
 
 from valkeyctl.dataplane.client import Command, Dialer, Session
-from valkeyctl.dataplane.cluster.observe import MAX_PARALLEL, TIMEOUT_S
-from valkeyctl.dataplane.cluster.plan import Plan, Steps
+from valkeyctl.dataplane.cluster.plan import Plan
 from valkeyctl.dataplane.cluster.replicas import in_sync, lag_bytes, owner_of
 from valkeyctl.dataplane.cluster.shards import decide_shards, owns_nothing
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import NoAnswer, ValkeyctlError
-from valkeyctl.dataplane.info import kept_trouble, log_trouble
+from valkeyctl.dataplane.info import (
+    kept_trouble,
+    log_trouble,
+    parse_info,
+)
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
-from valkeyctl.dataplane.plan import Done, PlanBuilder
-from valkeyctl.dataplane.pool import ConnectionPool
+from valkeyctl.dataplane.plan import Done, Gathered, Round
+from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.steps import Action
 from valkeyctl.dataplane.view import NodeView, View
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -70,8 +74,7 @@ def _persistence_problems(
         reply = talk.ask([("INFO", "persistence")])[0]
         if isinstance(reply, ValkeyctlError):
             raise reply
-        lines = reply.decode(errors="replace").splitlines() if isinstance(reply, bytes) else []
-        return trouble_of({name: value for name, colon, value in (line.partition(":") for line in lines) if colon})
+        return trouble_of(parse_info(reply) if isinstance(reply, bytes) else {})
 
     results = _each_with_retry(dialer, endpoints, ask)
     messages = {member: str(answer) for member, answer in results.items()}
@@ -115,7 +118,7 @@ def plan_pause(spec: Spec, view: View, *, members: Collection[Member], exactly: 
     must be equal, which requires paused writes. Ignores shards without slots, and shards with no member in `members`,
     which have already stopped.
     """
-    owners, silent, builder = _owners(spec, view), silent_shards(spec, view), PlanBuilder()
+    owners, silent, builder = _owners(spec, view), silent_shards(spec, view), Gathered[Action]()
     for member in sorted(members):
         owner = owners.get(member.shard)
         if member.shard in silent:
@@ -123,7 +126,7 @@ def plan_pause(spec: Spec, view: View, *, members: Collection[Member], exactly: 
         elif owner and member != owner.member and not _is_caught_up(view.nodes.get(member), owner, exactly=exactly):
             builder.wait(member, f"it has all that {owner.member}, its primary, has")
     waits = tuple(dict.fromkeys(builder.waits))
-    return Steps(waits) if waits else Done()
+    return Round((), waits) if waits else Done()
 
 
 def serving_primaries(spec: Spec, view: View) -> tuple[Member, ...]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from typing import TypeAlias
 
 from valkeyctl.dataplane.cluster.membership import (
     forget_the_gone,
@@ -18,9 +18,9 @@ from valkeyctl.dataplane.cluster.shards import decide_shards
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import IS_REPLACED, Blocked, Done, PlanBuilder, together
-from valkeyctl.dataplane.slots import EMPTY, SlotSet, union
-from valkeyctl.dataplane.steps import Action, SetNodeTimeout, Step, Wait
+from valkeyctl.dataplane.plan import IS_REPLACED, Blocked, Done, Gathered, Round, together
+from valkeyctl.dataplane.slots import union
+from valkeyctl.dataplane.steps import Action, SetNodeTimeout
 from valkeyctl.dataplane.view import Absent, Role, View, Why
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -30,7 +30,7 @@ KNOWN_FOR_GOOD = "all go on knowing it, which takes a minute after a CLUSTER FOR
 NEEDS_A_PERSON = frozenset({Why.AUTH_FAILED, Why.RIGHT_MISSING})
 
 
-def await_members(k: ClusterState, found: PlanBuilder) -> None:
+def await_members(k: ClusterState, found: Gathered[Action]) -> None:
     """Wait for missing members and Pods that are being replaced. AUTH and ACL failures block the plan instead."""
     for member, outcome in k.awaited.items():
         if isinstance(outcome, Absent):
@@ -44,7 +44,7 @@ def await_members(k: ClusterState, found: PlanBuilder) -> None:
             found.wait(node.member, IS_REPLACED)
 
 
-def await_service(k: ClusterState, found: PlanBuilder) -> None:
+def await_service(k: ClusterState, found: Gathered[Action]) -> None:
     """Wait until every shard owns its slots, and every node reports `cluster_state:ok` and stays known to its peers."""
     for shard, wanted in enumerate(k.target):
         missing = wanted - union(slots for member, slots in k.owned.items() if member.shard == shard)
@@ -69,7 +69,7 @@ SHORT_MS = 500
 """The server's minimum wait, regardless of the node timeout."""
 
 
-def end_the_wait(k: ClusterState, found: PlanBuilder, *, settled: bool) -> None:
+def end_the_wait(k: ClusterState, found: Gathered[Action], *, settled: bool) -> None:
     """Shorten the node timeout of primaries that are only waiting to serve, and restore it on all other nodes.
 
     `settled` means that every shard has a primary and all nodes agree on the slots. The timeout is shortened only then,
@@ -88,35 +88,7 @@ def end_the_wait(k: ClusterState, found: PlanBuilder, *, settled: bool) -> None:
 # ----------------------------------------------------------------------------------------------------------------------
 # The planner.
 
-
-@dataclass(frozen=True)
-class Steps:
-    """The plan for one pass of a cluster. Applying any subset of the steps is safe.
-
-    `blocked` is the problem that will remain for the user after everything else is done. `to_move` holds the slots that
-    must still migrate between live shards.
-    """
-
-    steps: tuple[Step, ...]
-    blocked: Blocked | None = None
-    to_move: SlotSet = EMPTY
-
-    @property
-    def actions(self) -> tuple[Action, ...]:
-        """Return the steps to apply."""
-        return tuple(step for step in self.steps if not isinstance(step, Wait))
-
-    @property
-    def waits(self) -> tuple[Wait, ...]:
-        """Return the conditions to wait for."""
-        return tuple(step for step in self.steps if isinstance(step, Wait))
-
-    def describe(self) -> tuple[str, ...]:
-        """Return one line per step, for display only."""
-        return tuple(step.describe() for step in self.steps)
-
-
-Plan = Done | Blocked | Steps
+Plan: TypeAlias = Done | Blocked | Round[Action]
 
 
 def plan(spec: Spec, view: View) -> Plan:
@@ -126,7 +98,7 @@ def plan(spec: Spec, view: View) -> Plan:
     A problem in one shard does not stop work on the others. The result is `Blocked` only if no action or wait is left.
     """
     k = ClusterState(spec, view)
-    builder = PlanBuilder()
+    builder = Gathered[Action]()
     if not keep_to_ours(k, builder):
         return _early_plan(builder)
     shards = decide_shards(k)
@@ -144,17 +116,12 @@ def plan(spec: Spec, view: View) -> Plan:
     await_service(k, builder)
     end_the_wait(k, builder, settled=agreed and all(shard.primary is not None for shard in shards))
     hand_over(k, shards, builder)
-    blocked = together(builder.problems) if builder.problems else None
-    if builder.actions or builder.waits:
-        return Steps((*builder.actions, *builder.waits), blocked, builder.to_move)
-    if blocked:
-        return blocked
-    return Steps(tuple(builder.symptoms), to_move=builder.to_move) if builder.symptoms else Done()
+    return builder.plan()
 
 
-def _early_plan(found: PlanBuilder) -> Plan:
+def _early_plan(found: Gathered[Action]) -> Plan:
     """Return the plan when the remaining rules may not run. Here, waits do not delay `Blocked`."""
     blocked = together(found.problems) if found.problems else None
     if blocked and not found.actions:
         return blocked
-    return Steps((*found.actions, *found.waits), blocked)
+    return Round(tuple(found.actions), tuple(found.waits), blocked)

@@ -13,7 +13,7 @@ from valkeyctl.dataplane.cluster.state import PATIENCE_S, ClusterState
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.info import line_of
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Blocked, PlanBuilder
+from valkeyctl.dataplane.plan import Blocked, Gathered
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, union
 from valkeyctl.dataplane.steps import (
     Action,
@@ -32,7 +32,7 @@ from valkeyctl.dataplane.view import NodeView
 # Slot ownership: resolve conflicting claims and assign unowned slots. These rules move no keys.
 
 
-def settle_claims(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder) -> None:
+def settle_claims(k: ClusterState, shards: Sequence[Shard], found: Gathered[Action]) -> None:
     """Resolve conflicting claims by dropping that of a node without keys. Block if both sides hold keys."""
     for one, other, slots in k.disputes:
         if one.keys and other.keys:
@@ -61,7 +61,7 @@ def assignable(k: ClusterState, shards: Sequence[Shard], shard: Shard) -> SlotSe
     return k.target[shard.index] & _unowned_slots(k, shards)
 
 
-def assign_slots(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder, *, apart: Set[Member]) -> None:
+def assign_slots(k: ClusterState, shards: Sequence[Shard], found: Gathered[Action], *, apart: Set[Member]) -> None:
     """Plan the assignment of unowned slots to each shard's primary, except for the members in `apart`.
 
     Never assigns slots that a missing member may own or that a replica of a lost owner may take over. Slots whose data
@@ -111,7 +111,7 @@ def _all_disks_are_empty(k: ClusterState) -> bool:
     return k.spec.formed and k.spec.persistent and not k.spec.accept_data_loss and k.empty_throughout
 
 
-def _refuse_to_form_on_empty_disks(k: ClusterState, found: PlanBuilder) -> None:
+def _refuse_to_form_on_empty_disks(k: ClusterState, found: Gathered[Action]) -> None:
     """Block when all PVCs are empty. PVCs outlive Pods, so the user needs to know that something happened to them."""
     if k.view.missing:
         for member in k.view.missing:
@@ -123,7 +123,7 @@ def _refuse_to_form_on_empty_disks(k: ClusterState, found: PlanBuilder) -> None:
     )
 
 
-def _refuse_emptied_shards(k: ClusterState, found: PlanBuilder) -> None:
+def _refuse_emptied_shards(k: ClusterState, found: Gathered[Action]) -> None:
     """Block when a shard came back empty and its former owner was removed with `CLUSTER FORGET`."""
     names = " and ".join(f"shard {index}" for index in k.emptied)
     found.refuse(
@@ -134,7 +134,7 @@ def _refuse_emptied_shards(k: ClusterState, found: PlanBuilder) -> None:
 
 
 def _assign_in_a_cluster(
-    primary: NodeView, slots: SlotSet, owners: Container[str], found: PlanBuilder, *, lost: bool
+    primary: NodeView, slots: SlotSet, owners: Container[str], found: Gathered[Action], *, lost: bool
 ) -> None:
     """Assign the slots that the primary considers free, and drop its outdated records of live owners."""
     stale = {node_id: peer.slots & slots for node_id, peer in primary.peers.items() if peer.slots.bits & slots.bits}
@@ -157,7 +157,7 @@ def _assign_in_a_cluster(
 # loses nothing in a reset, so it gets a new ID whenever there is doubt.
 
 
-def start_anew(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder) -> Set[Member]:
+def start_anew(k: ClusterState, shards: Sequence[Shard], found: Gathered[Action]) -> Set[Member]:
     """Plan a reset for members that are about to get their first slots under an ID that may be banned.
 
     Returns those members. They must get no slots and no `CLUSTER MEET` before the reset.
@@ -223,7 +223,7 @@ class Transfer:
     begun: SlotSet
 
 
-def move_slots(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder) -> None:
+def move_slots(k: ClusterState, shards: Sequence[Shard], found: Gathered[Action]) -> None:
     """Plan the migration of slots that are on the wrong live shard, and wait for running atomic migrations."""
     if k.disputes:
         return
@@ -266,7 +266,7 @@ def _transfers(k: ClusterState, shards: Sequence[Shard]) -> Iterator[Transfer]:
                 yield Transfer(source, target, slots, on_the_way(k, source, target) & slots)
 
 
-def _refuse_migration(transfers: Sequence[Transfer], found: PlanBuilder) -> None:
+def _refuse_migration(transfers: Sequence[Transfer], found: Gathered[Action]) -> None:
     if not transfers:
         return
     summary = ", ".join(f"{len(t.slots)} from {t.giver.member} to {t.taker.member}" for t in transfers[:4])
@@ -310,7 +310,7 @@ def _limit_swap(one: Transfer, beyond: Mapping[Member, int]) -> Transfer:
     return replace(one, slots=one.begun or one.slots.lowest(limit))
 
 
-def _migration_step(k: ClusterState, one: Transfer, found: PlanBuilder) -> Action | None:
+def _migration_step(k: ClusterState, one: Transfer, found: Gathered[Action]) -> Action | None:
     atomic = one.giver.moves_atomically and one.taker.moves_atomically
     method = k.spec.migration.method
     if method == "atomic" and not atomic:
@@ -348,7 +348,7 @@ def _version_conflict(k: ClusterState, one: Transfer) -> Blocked | None:
     )
 
 
-def _atomic_step(one: Transfer, found: PlanBuilder) -> Action | None:
+def _atomic_step(one: Transfer, found: Gathered[Action]) -> Action | None:
     """Return the next atomic migration, or None if one to this target is running or none can start.
 
     The server rejects a migration while it has open slots. It also rejects slots that are part of another running

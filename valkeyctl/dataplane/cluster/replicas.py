@@ -14,9 +14,9 @@ from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.info import trouble_of_heir
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import PlanBuilder
+from valkeyctl.dataplane.plan import Gathered
 from valkeyctl.dataplane.slots import SlotSet, union
-from valkeyctl.dataplane.steps import Detach, Promote, Remind, Replicate, Switchover, TakeOver
+from valkeyctl.dataplane.steps import Action, Detach, Promote, Remind, Replicate, Switchover, TakeOver
 from valkeyctl.dataplane.view import NodeView, Role
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -26,7 +26,7 @@ MOST_LAG_BYTES = 1 << 20
 """The maximum lag of a replica that counts as in sync. It allows for the writes in flight under load."""
 
 
-def attach_replicas(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder) -> None:
+def attach_replicas(k: ClusterState, shards: Sequence[Shard], found: Gathered[Action]) -> None:
     """Plan `CLUSTER REPLICATE`, wait for synchronization, and find a primary for each shard that has none."""
     for shard in shards:
         if shard.heirs:
@@ -52,7 +52,7 @@ def in_sync(replica: NodeView, primary: NodeView) -> bool:
     return follows and lag_bytes(replica, primary) <= MOST_LAG_BYTES
 
 
-def _attach(k: ClusterState, node: NodeView, primary: NodeView, found: PlanBuilder) -> None:
+def _attach(k: ClusterState, node: NodeView, primary: NodeView, found: Gathered[Action]) -> None:
     if node.primary_id == primary.node_id:
         if not in_sync(node, primary):
             found.wait(node.member, f"it is in sync with {primary.member}", WaitReason.REPLICA_SYNC)
@@ -78,7 +78,7 @@ def _attach(k: ClusterState, node: NodeView, primary: NodeView, found: PlanBuild
         _replicate(k, node, primary, found)
 
 
-def _replicate(k: ClusterState, node: NodeView, primary: NodeView, found: PlanBuilder) -> None:
+def _replicate(k: ClusterState, node: NodeView, primary: NodeView, found: Gathered[Action]) -> None:
     peer = node.peers.get(primary.node_id)
     if peer is None or peer.handshake or peer.role is not Role.PRIMARY:
         found.wait(node.member, f"it knows {primary.member} as a primary")
@@ -90,7 +90,7 @@ def _replicate(k: ClusterState, node: NodeView, primary: NodeView, found: PlanBu
         found.do(Replicate(node.member, primary.member, primary.node_id))
 
 
-def _plan_failover(k: ClusterState, shard: Shard, found: PlanBuilder) -> None:
+def _plan_failover(k: ClusterState, shard: Shard, found: Gathered[Action]) -> None:
     """Plan a forced failover if no replica will start an election, or a takeover if the user's setting allows it.
 
     A replica starts no election if it has not connected to its primary since it restarted, or lost the link too long
@@ -121,7 +121,7 @@ def best_copy(heirs: Sequence[NodeView]) -> NodeView:
     return failover_target(heirs, lambda node: Candidate(node.member, node.offset, keys=node.keys))
 
 
-def _detach_a_replica(k: ClusterState, shard: Shard, found: PlanBuilder) -> None:
+def _detach_a_replica(k: ClusterState, shard: Shard, found: Gathered[Action]) -> None:
     """Detach one member of a shard whose members all replicate nodes of other shards, so that it becomes a primary.
 
     Only a member that has no data or is in sync with a reachable primary is detached.
@@ -151,7 +151,7 @@ def _detach_a_replica(k: ClusterState, shard: Shard, found: PlanBuilder) -> None
 # pauses writes for that long if only the primary knows the replica.
 
 
-def all_is_heard(k: ClusterState, giver: NodeView, taker: NodeView, slots: SlotSet, found: PlanBuilder) -> bool:
+def all_is_heard(k: ClusterState, giver: NodeView, taker: NodeView, slots: SlotSet, found: Gathered[Action]) -> bool:
     """Return whether gossip has converged enough to migrate `slots`. If not, plan the missing announcement."""
     peer = taker.peers.get(giver.node_id)
     if peer is None or not slots.issubset(peer.slots) or peer.config_epoch < giver.config_epoch:
@@ -168,7 +168,7 @@ def all_is_heard(k: ClusterState, giver: NodeView, taker: NodeView, slots: SlotS
     return True
 
 
-def role_is_heard(k: ClusterState, primary: NodeView, heir: NodeView, found: PlanBuilder) -> bool:
+def role_is_heard(k: ClusterState, primary: NodeView, heir: NodeView, found: Gathered[Action]) -> bool:
     """Return whether the primary and a majority of the voters know the candidate `heir` as its replica.
 
     Plans an announcement to each voter that does not.
@@ -186,7 +186,7 @@ def _sees_as_replica(node: NodeView, heir: NodeView, primary: NodeView) -> bool:
     return peer is not None and peer.role is Role.REPLICA and peer.primary_id == primary.node_id
 
 
-def _tell(teller: NodeView, other: NodeView, found: PlanBuilder) -> None:
+def _tell(teller: NodeView, other: NodeView, found: Gathered[Action]) -> None:
     """Plan a `Remind` from `teller` to `other`, since the next regular ping may take half the node timeout."""
     step = Remind(teller.member, other.member)
     if knows(teller, other) and knows(other, teller) and step not in found.actions:
@@ -201,7 +201,7 @@ def _tell(teller: NodeView, other: NodeView, found: PlanBuilder) -> None:
 # elections may need a retry, during which both primaries pause writes.
 
 
-def hand_over(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder) -> None:
+def hand_over(k: ClusterState, shards: Sequence[Shard], found: Gathered[Action]) -> None:
     """Plan a switchover to the members in `Spec.primaries`, one per pass and only if no other action is planned."""
     busy = bool(found.actions)
     for shard in shards:
@@ -218,7 +218,7 @@ def hand_over(k: ClusterState, shards: Sequence[Shard], found: PlanBuilder) -> N
             found.symptom(wanted, f"it can take the primary's role over from {primary.member}{why}")
 
 
-def move_role(k: ClusterState, primary: NodeView, heir: NodeView, found: PlanBuilder) -> bool:
+def move_role(k: ClusterState, primary: NodeView, heir: NodeView, found: Gathered[Action]) -> bool:
     """Plan a switchover to `heir` and return True, or plan the announcements that it needs first and return False."""
     if role_is_heard(k, primary, heir, found):
         found.do(Switchover(heir.member, primary.member))

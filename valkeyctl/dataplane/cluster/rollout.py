@@ -9,14 +9,15 @@ from valkeyctl.dataplane.candidates import (
     switchover_target,
 )
 from valkeyctl.dataplane.cluster.membership import remind_of_slots
-from valkeyctl.dataplane.cluster.plan import Plan, Steps, plan
+from valkeyctl.dataplane.cluster.plan import Plan, plan
 from valkeyctl.dataplane.cluster.replicas import can_hand_over, hand_over, is_fit, move_role, owner_of
 from valkeyctl.dataplane.cluster.shards import Shard, decide_shards, owns_nothing
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.info import line_of
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Done, PlanBuilder
+from valkeyctl.dataplane.plan import Done, Gathered, Round
+from valkeyctl.dataplane.steps import Action
 from valkeyctl.dataplane.view import NodeView, View
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -30,14 +31,14 @@ def plan_roles(spec: Spec, view: View) -> Plan:
     """
     k = ClusterState(spec, view)
     shards = decide_shards(k)
-    builder = PlanBuilder()
+    builder = Gathered[Action]()
     hand_over(k, shards, builder)
     for shard in shards:
         if shard.index in spec.primaries and owner_of(k, shard) is None and not owns_nothing(k, shard):
             builder.wait(Member(shard.index, 0), f"shard {shard.index} has one primary that answers")
     remind_of_slots(k, shards, builder)
-    steps = (*builder.actions, *builder.waits, *builder.symptoms)
-    return Steps(steps) if steps else Done()
+    waits = (*builder.waits, *builder.symptoms)
+    return Round(tuple(builder.actions), waits) if builder.actions or waits else Done()
 
 
 def plan_retreat(spec: Spec, view: View, *, keep: int) -> Plan:
@@ -49,15 +50,15 @@ def plan_retreat(spec: Spec, view: View, *, keep: int) -> Plan:
     """
     k = ClusterState(spec, view)
     shards = decide_shards(k)
-    builder = PlanBuilder()
+    builder = Gathered[Action]()
     for shard in shards:
         _plan_shard_scale_in(k, shards, shard, keep, builder)
     waits = (*builder.waits, *builder.symptoms)
     if builder.actions or not waits:
-        return Steps((*builder.actions, *waits)) if builder.actions else Done()
+        return Round(tuple(builder.actions), waits) if builder.actions else Done()
     # It is unknown here whether there are PVCs. Assume so, so that re-forming an empty cluster needs `allowDataLoss`.
     repair = plan(replace(spec, slots_stay=True, persistent=True), view)
-    return Steps((*(repair.actions if isinstance(repair, Steps) else ()), *waits))
+    return Round(repair.actions if isinstance(repair, Round) else (), waits)
 
 
 def leaving_primaries(spec: Spec, view: View, *, keep: int) -> tuple[NodeView, ...]:
@@ -68,7 +69,7 @@ def leaving_primaries(spec: Spec, view: View, *, keep: int) -> tuple[NodeView, .
 
 
 def _plan_shard_scale_in(
-    k: ClusterState, shards: tuple[Shard, ...], shard: Shard, keep: int, found: PlanBuilder
+    k: ClusterState, shards: tuple[Shard, ...], shard: Shard, keep: int, found: Gathered[Action]
 ) -> None:
     primary = owner_of(k, shard)
     first = Member(shard.index, 0)

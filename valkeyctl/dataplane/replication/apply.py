@@ -9,11 +9,10 @@ from dataclasses import dataclass
 
 from valkeyctl.dataplane import errors, reconcile
 from valkeyctl.dataplane.client import Command, Dialer, Session
-from valkeyctl.dataplane.cluster.observe import MAX_PARALLEL, TIMEOUT_S
 from valkeyctl.dataplane.cluster.parse import ROLE, SAY_HOW_FAR, is_primary
 from valkeyctl.dataplane.model import Directory, Endpoint, Member
 from valkeyctl.dataplane.plan import Plan
-from valkeyctl.dataplane.pool import ConnectionPool, MemberTracker
+from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.replication import plan as replication_plan
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView, failover_to

@@ -5,23 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from valkeyctl.dataplane.cluster.conditions import (
-    DISKS,
-    Condition,
-    MemberReport,
-    Phase,
-    Status,
-    disks_written,
-    few,
-    not_ready,
-)
+from valkeyctl.dataplane.cluster.conditions import MemberReport
 from valkeyctl.dataplane.model import Member, pod_name
 from valkeyctl.dataplane.plan import Blocked, Done, Plan
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.plan import Action, plan
 from valkeyctl.dataplane.sentinel.conditions import SentinelReport
-from valkeyctl.dataplane.view import Absent, Role
+from valkeyctl.dataplane.view import DISKS, Absent, Condition, Phase, Role, Status, disks_written, few, not_ready
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The report on the servers, for stack outputs, Events and the status.

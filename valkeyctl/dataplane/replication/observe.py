@@ -7,9 +7,8 @@ from dataclasses import replace
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Dialer, Session
-from valkeyctl.dataplane.cluster.observe import MAX_PARALLEL, TIMEOUT_S, disk_trouble_of, outcome_of, patiently
 from valkeyctl.dataplane.model import Endpoint, Member, where
-from valkeyctl.dataplane.pool import ConnectionPool
+from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, disk_trouble_of, outcome_of, patiently
 from valkeyctl.dataplane.replication import parse
 from valkeyctl.dataplane.replication.model import Outcome, ReplicationSpec, ReplicationView, ServerView
 

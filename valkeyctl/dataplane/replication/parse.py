@@ -6,7 +6,17 @@ import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, cast
 
-from valkeyctl.dataplane.info import disk_trouble, memory_of, writes_log
+from valkeyctl.dataplane.info import (
+    StillLoading,
+    disk_trouble,
+    is_loading,
+    key_count,
+    memory_of,
+    parse_info,
+    parse_subfields,
+    server_version,
+    writes_log,
+)
 from valkeyctl.dataplane.model import Address, Endpoint
 from valkeyctl.dataplane.replication.model import History, ListedReplica, ServerView, SwitchoverState
 from valkeyctl.dataplane.view import ReplicaLink, Role
@@ -24,7 +34,6 @@ OBSERVATION: tuple[Command, ...] = (INFO, ANNOUNCED)
 #: OBSERVATION plus the memory section, which agents omit because they poll so often.
 WHOLE_OBSERVATION: tuple[Command, ...] = ((*INFO, "memory"), ANNOUNCED)
 
-_DATABASE = re.compile(r"db\d+")
 _REPLICA_FIELD = re.compile(r"slave\d+")
 _SWITCHOVER_STATES = {
     "no-failover": SwitchoverState.NONE,
@@ -35,10 +44,6 @@ _NO_OFFSET = 1
 """The `slave_repl_offset` of a replica that has no replication offset. A real offset is higher."""
 
 
-class StillLoading(Exception):  # noqa: N818  (a state, not a failure)
-    """The server is loading its dataset from disk or from its primary."""
-
-
 def server_view(endpoint: Endpoint, info: object, announced: object) -> ServerView:
     """Parse one server's replies to OBSERVATION or WHOLE_OBSERVATION.
 
@@ -46,21 +51,19 @@ def server_view(endpoint: Endpoint, info: object, announced: object) -> ServerVi
     """
     if not isinstance(info, bytes) or not isinstance(announced, list):
         raise ValueError("an answer of another kind")  # noqa: TRY004  (bad input, not a programming error)
-    fields = _fields(info.decode())
-    if fields["loading"] != "0" or fields.get("async_loading", "0") != "0":
+    fields = parse_info(info)
+    if is_loading(fields):
         raise StillLoading
     replica = fields["role"] == "slave"
-    databases = [text for name, text in fields.items() if _DATABASE.fullmatch(name)]
-    keys = sum(map(_keys, databases))
     return ServerView(
         endpoint=endpoint,
         role=Role.REPLICA if replica else Role.PRIMARY,
         run_id=fields["run_id"],
-        version=fields.get("valkey_version") or fields["redis_version"],
-        keys=keys,
+        version=server_version(fields),
+        keys=key_count(fields),
         history=_history(fields, replica=replica),
         upstream=Address(fields["master_host"], int(fields["master_port"])) if replica else None,
-        link=_link(fields) if replica else None,
+        link=ReplicaLink.from_info(fields) if replica else None,
         replicas=tuple(_listed_replica(text) for name, text in fields.items() if _REPLICA_FIELD.fullmatch(name)),
         handover=_SWITCHOVER_STATES[fields.get("master_failover_state", "no-failover")],
         announces=_text(cast("list[object]", announced)[1]),
@@ -73,7 +76,7 @@ def server_view(endpoint: Endpoint, info: object, announced: object) -> ServerVi
         writes_log=writes_log(fields),
         # The field is present only if `min-replicas-to-write` is set.
         in_touch=int(fields["min_slaves_good_slaves"]) if "min_slaves_good_slaves" in fields else None,
-        memory=memory_of(fields, keys=keys, expiring=sum(map(_expiring, databases))),
+        memory=memory_of(fields),
     )
 
 
@@ -89,12 +92,6 @@ def _history(told: Mapping[str, str], *, replica: bool) -> History:
     )
 
 
-def _link(told: Mapping[str, str]) -> ReplicaLink:
-    up = told["master_link_status"] == "up"
-    syncing = told["master_sync_in_progress"] == "1"
-    return ReplicaLink(up=up, syncing=syncing, was_up=up or _cut_off_s(told) is not None)
-
-
 def _cut_off_s(told: Mapping[str, str]) -> int | None:
     # The field is present only while the link is down. -1 means that it has not been up since the server started.
     seconds = int(told.get("master_link_down_since_seconds", "-1"))
@@ -103,7 +100,7 @@ def _cut_off_s(told: Mapping[str, str]) -> int | None:
 
 def _listed_replica(text: str) -> ListedReplica:
     """Parse `ip=<address or name>,port=6379,state=online,offset=123,lag=0,…`. A lag of -1 becomes None."""
-    parts = {name: value for name, _, value in (part.partition("=") for part in text.split(","))}
+    parts = parse_subfields(text)
     lag = int(parts.get("lag", "-1"))
     return ListedReplica(
         Address(parts["ip"], int(parts["port"])),
@@ -111,26 +108,6 @@ def _listed_replica(text: str) -> ListedReplica:
         offset=int(parts["offset"]),
         lag_s=lag if lag >= 0 else None,
     )
-
-
-def _fields(text: str) -> dict[str, str]:
-    """Parse the `name:value` lines of `INFO`."""
-    pairs = (line.partition(":") for line in text.splitlines() if line and not line.startswith("#"))
-    return {name: value.strip() for name, colon, value in pairs if colon}
-
-
-def is_database(name: str) -> bool:
-    """Return whether an `INFO` field name is a keyspace entry (`db<n>`), which only non-empty databases have."""
-    return _DATABASE.fullmatch(name) is not None
-
-
-def _keys(text: str) -> int:
-    field = next(part for part in text.split(",") if part.startswith("keys="))
-    return int(field.removeprefix("keys="))
-
-
-def _expiring(text: str) -> int:
-    return sum(int(part.removeprefix("expires=")) for part in text.split(",") if part.startswith("expires="))
 
 
 def _text(value: object) -> str:

@@ -10,11 +10,13 @@ from contextlib import contextmanager
 
 from valkeyctl.dataplane import errors, reconcile
 from valkeyctl.dataplane.client import Command, Credentials, Dialer, Session
-from valkeyctl.dataplane.cluster.observe import MAX_PARALLEL, TIMEOUT_S
 from valkeyctl.dataplane.cluster.parse import SAY_HOW_FAR
+from valkeyctl.dataplane.info import (
+    parse_info,
+)
 from valkeyctl.dataplane.model import Directory, Endpoint, Member, where
 from valkeyctl.dataplane.plan import Done, Plan, Round
-from valkeyctl.dataplane.pool import ConnectionPool, MemberTracker
+from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.replication.model import failover_to
 from valkeyctl.dataplane.sentinel import observe, steps
@@ -123,7 +125,7 @@ def move(session: Session, within_s: float, ask: Command | None) -> None:
         reply = session.ask([observe.ROLE])[0]
         if isinstance(reply, errors.ValkeyctlError):
             raise reply
-        info = observe.fields(reply.decode(errors="replace")) if isinstance(reply, bytes) else {}
+        info = parse_info(reply) if isinstance(reply, bytes) else {}
         # The role alone is not enough: the old primary reports `slave` early, and reverts if the target fails.
         settled = info.get("master_failover_state", "no-failover") == "no-failover"
         if settled and info.get("role") == "slave":

@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from valkeyctl.dataplane.cluster.conditions import Condition, Status, few
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.plan import Done
 from valkeyctl.dataplane.sentinel.model import SentinelSpec, SentinelsView
 from valkeyctl.dataplane.sentinel.plan import plan, stale_at
 from valkeyctl.dataplane.sentinel.state import SentinelState
-from valkeyctl.dataplane.view import Absent, Unreachable
+from valkeyctl.dataplane.view import Absent, Condition, Status, Unreachable, few
 
 PRESENT, AGREE, QUORUM = "SentinelsPresent", "SentinelsAgree", "Quorum"
 

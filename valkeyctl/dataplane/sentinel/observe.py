@@ -7,9 +7,14 @@ from typing import TYPE_CHECKING, TypeVar, cast
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Dialer, Reply, Session
-from valkeyctl.dataplane.cluster.observe import MAX_PARALLEL, TIMEOUT_S, outcome_of, still_loading
+from valkeyctl.dataplane.info import (
+    is_loading,
+    parse_info,
+    parse_subfields,
+    server_version,
+)
 from valkeyctl.dataplane.model import Address, Endpoint, Member, where
-from valkeyctl.dataplane.pool import ConnectionPool
+from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, outcome_of, still_loading
 from valkeyctl.dataplane.sentinel.model import (
     KnownReplica,
     KnownSentinel,
@@ -73,8 +78,8 @@ def quorum_question(name: str) -> Command:
 
 def names(told: object) -> Mapping[str, tuple[bool, int]]:
     """Parse the reply to `NAMES`: for each monitored name, whether its primary is up, and its number of Sentinels."""
-    lines = (value for key, value in fields(_text(told)).items() if key.startswith("master") and "name=" in value)
-    entries = [dict(pair.split("=", 1) for pair in line.split(",") if "=" in pair) for line in lines]
+    lines = (value for key, value in parse_info(told).items() if key.startswith("master") and "name=" in value)
+    entries = [parse_subfields(line) for line in lines]
     return {entry["name"]: (entry.get("status") == "ok", int(entry["sentinels"])) for entry in entries}
 
 
@@ -85,14 +90,14 @@ def may_be_refused(index: int, told: str) -> bool:
 
 def sentinel_view(endpoint: Endpoint, replies: Sequence[object], refusals: Mapping[int, str]) -> SentinelView:
     """Parse a Sentinel's replies to `questions`. `refusals` holds the text of each error reply, by index."""
-    info = fields(_text(replies[0]))
+    info = parse_info(replies[0])
     own_id = _text(replies[1])
     if len(own_id) != _ID_LENGTH:
         raise ValueError("a Sentinel's id has 40 digits")
     base = SentinelView(
         endpoint=endpoint,
         sentinel_id=own_id,
-        version=info.get("valkey_version") or info["redis_version"],
+        version=server_version(info),
         in_tilt=info.get("sentinel_tilt", "0") != "0",
         asks_every_ms=int(_pairs(replies[6])["INFO-PERIOD"]),
     )
@@ -115,29 +120,23 @@ def sentinel_view(endpoint: Endpoint, replies: Sequence[object], refusals: Mappi
 
 def server_view(endpoint: Endpoint, replies: Sequence[object]) -> ServerView | None:
     """Parse a server's replies to `SERVER_QUESTIONS`; return None if it is still loading its data."""
-    info = fields(_text(replies[0]))
-    if info["loading"] != "0" or info.get("async_loading", "0") != "0":
+    info = parse_info(replies[0])
+    if is_loading(info):
         return None
     replica = info["role"] == "slave"
     return ServerView(
         endpoint=endpoint,
         role=Role.REPLICA if replica else Role.PRIMARY,
-        version=info.get("valkey_version") or info["redis_version"],
+        version=server_version(info),
         offset=int(info["slave_repl_offset"] if replica else info["master_repl_offset"]),
         priority=int(_pairs(replies[1])["replica-priority"]),
         primary=Address(info["master_host"], int(info["master_port"])) if replica else None,
-        link=_link(info) if replica else None,
+        link=ReplicaLink.from_info(info) if replica else None,
         followers=tuple(_follower(text) for name, text in info.items() if _is_follower(name)),
         failing_over=info.get("master_failover_state", "no-failover") != "no-failover",
         run_id=info.get("run_id", ""),
         uptime_s=int(info.get("uptime_in_seconds", "0")),
     )
-
-
-def fields(text: str) -> dict[str, str]:
-    """Parse the `name:value` lines of an `INFO` reply."""
-    pairs = (line.partition(":") for line in text.splitlines() if line and not line.startswith("#"))
-    return {name: value.strip() for name, colon, value in pairs if colon}
 
 
 def set_parameters(parameters: Parameters) -> Mapping[str, int]:
@@ -201,22 +200,13 @@ def _address(told: Mapping[str, str]) -> Address:
     return Address(told["ip"], int(told["port"]))
 
 
-def _link(info: Mapping[str, str]) -> ReplicaLink:
-    return ReplicaLink(
-        up=info["master_link_status"] == "up",
-        syncing=info["master_sync_in_progress"] == "1",
-        was_up=info["master_link_status"] == "up" or int(info.get("master_link_down_since_seconds", "-1")) >= 0,
-    )
-
-
 def _is_follower(name: str) -> bool:
     return name.startswith("slave") and name[5:].isdigit()
 
 
 def _follower(text: str) -> Address:
     """Parse a replica's address from an `INFO` value of the form `ip=…,port=…,state=…,…`."""
-    parts = (part.partition("=") for part in text.split(","))
-    values = {name: value for name, _, value in parts}
+    values = parse_subfields(text)
     return Address(values["ip"], int(values["port"]))
 
 

@@ -6,9 +6,8 @@ from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from enum import StrEnum
 
-from valkeyctl.dataplane.certificates import judge
-from valkeyctl.dataplane.cluster.conditions import few
-from valkeyctl.dataplane.tls import Certificates
+from valkeyctl.dataplane.tls import Certificates, judge
+from valkeyctl.dataplane.view import few
 from valkeyctl.kube.client import Object
 from valkeyctl.kube.errors import SecretMissing
 from valkeyctl.kube.secrets import mounted_certificates, read_certificates

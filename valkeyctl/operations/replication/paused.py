@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from valkeyctl.dataplane.cluster.conditions import Condition, Phase
+from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.desired_cluster_state import write_declared_dataset
 from valkeyctl.kube.endpointslices import Wanted, write_endpoints

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from valkeyctl.dataplane.cluster.conditions import Condition
 from valkeyctl.dataplane.replication.conditions import DatasetReport
+from valkeyctl.dataplane.view import Condition
 from valkeyctl.kube.labels import REPLICA, primary_service_name, replicas_service_name
 from valkeyctl.kube.replication import Members, Reference, Watch, watch_of
 from valkeyctl.operations.drift import short

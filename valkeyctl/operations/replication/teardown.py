@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from valkeyctl.dataplane.client import Credentials, Session
-from valkeyctl.dataplane.cluster.observe import MAX_PARALLEL, TIMEOUT_S
 from valkeyctl.dataplane.errors import ErrorReply, ValkeyctlError
-from valkeyctl.dataplane.pool import ConnectionPool
+from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.replication import Watch, former_side_of, watch_in_status
 from valkeyctl.kube.secrets import read_credentials

@@ -8,19 +8,19 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from valkeyctl.dataplane.cluster.conditions import DISKS, Condition, Phase, Status
-from valkeyctl.dataplane.cluster.observe import TIMEOUT_S
-from valkeyctl.dataplane.cluster.reconcile import Deadline
 from valkeyctl.dataplane.errors import Blocked, ValkeyctlError
 from valkeyctl.dataplane.info import numbers_of, trouble_of_heir
 from valkeyctl.dataplane.model import Member, pod_name, so_many
 from valkeyctl.dataplane.plan import Plan, Round
+from valkeyctl.dataplane.pool import TIMEOUT_S
 from valkeyctl.dataplane.progress import Progress
+from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.dataplane.replication.apply import converge
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary, settled_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import Action, Promote
 from valkeyctl.dataplane.steps import CompletedStep
+from valkeyctl.dataplane.view import DISKS, Condition, Phase, Status
 from valkeyctl.kube.desired_cluster_state import write_declared_dataset
 from valkeyctl.kube.endpointslices import Wanted, ensure_endpoints, write_endpoints
 from valkeyctl.kube.errors import ApiConflict, KubeError

@@ -179,5 +179,5 @@ def test_reads_what_lasts_of_a_server_s_memory() -> None:
         "maxmemory": "100000000",
         "maxmemory_policy": "volatile-lru",
     }
-    assert memory_of(told, keys=9, expiring=3) == Memory(LIMIT, "volatile-lru", 47 * MB, 34_750_000, 9, 3)
-    assert memory_of({}, keys=9, expiring=3) is None
+    assert memory_of({**told, "db0": "keys=9,expires=3"}) == Memory(LIMIT, "volatile-lru", 47 * MB, 34_750_000, 9, 3)
+    assert memory_of({"db0": "keys=9,expires=3"}) is None

@@ -8,12 +8,12 @@ import pytest
 
 from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import S01, S10, SPEC, change, formed
-from valkeyctl.dataplane.cluster.conditions import Phase, Status
 from valkeyctl.dataplane.cluster.conditions import report as report_of
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.plan import Done
 from valkeyctl.dataplane.slots import SlotSet
+from valkeyctl.dataplane.view import Phase, Status
 
 
 def test_at_the_goal_there_is_nothing_to_do() -> None:

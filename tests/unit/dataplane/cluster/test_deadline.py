@@ -13,11 +13,11 @@ from tests.unit.dataplane.cluster.views import absent, change
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane import errors, pool, progress, reconcile
 from valkeyctl.dataplane.cluster import rebalance, shards
-from valkeyctl.dataplane.cluster import reconcile as deadline_module
-from valkeyctl.dataplane.cluster.reconcile import Deadline
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
+from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, planned_layout
-from valkeyctl.dataplane.steps import Action, MigrateSlots
+from valkeyctl.dataplane.steps import Action, MigrateSlots, Switchover
 from valkeyctl.dataplane.view import View
 
 THREE = Spec("t", 3, 1, planned_layout(3), formed=True)
@@ -43,7 +43,7 @@ class Clock:
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     made = Clock()
-    for module in (CONVERGE, deadline_module, reconcile, progress, pool, shards):
+    for module in (reconcile, progress, pool, shards):
         monkeypatch.setattr(module, "time", made)
     return made
 
@@ -147,3 +147,31 @@ def test_a_long_move_ends_well_and_one_that_stands_still_does_not(
     with pytest.raises(errors.DeadlineExceeded):
         slow.converge()
     assert STILL_S <= clock.now - began <= STILL_S + 200
+
+
+def test_a_slow_step_is_not_repeated_before_it_has_had_time_to_take_effect(
+    clock: Clock, view: View, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The election retries in `apply_all` restart the server's timeout, so the delay must count from their end."""
+    step, apply_s = Switchover(S11, S10), 2.0
+    started_at: list[float] = []
+
+    def apply_slowly(_pool: object, todo: Sequence[Action], _endpoints: object) -> Mapping[Any, errors.ValkeyctlError]:
+        if todo:
+            started_at.append(clock.now)
+            clock.now += apply_s
+        return {}
+
+    monkeypatch.setattr(CONVERGE, "observe_over", lambda *_: view)
+    monkeypatch.setattr(CONVERGE, "apply_all", apply_slowly)
+    with pytest.raises(errors.DeadlineExceeded):
+        CONVERGE.converge(
+            THREE,
+            lambda: view.endpoints,
+            lambda _: pytest.fail("no connection is expected"),
+            deadline_s=12.0,
+            progress=lambda _: None,
+            may_go_on=lambda: None,
+            decide=lambda *_: Round((step,)),
+        )
+    assert started_at[1] - started_at[0] >= apply_s + step.settles_in_s

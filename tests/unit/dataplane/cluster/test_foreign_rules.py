@@ -9,8 +9,9 @@ import pytest
 from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import S00, S01, S11, S20, S21, SPEC, change, formed
 from tests.unit.dataplane.cluster.world import World
-from valkeyctl.dataplane.cluster.plan import Steps, plan
+from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.plan import Round
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
 from valkeyctl.dataplane.steps import AssignSlots, Forget, LeaveForeignCluster, Replicate, Switchover
 from valkeyctl.dataplane.view import Job, JobState, Role, View
@@ -41,7 +42,7 @@ def test_beside_a_stranger_that_owns_nothing_the_instance_is_healed() -> None:
     assert "CLUSTER RESET HARD on it" in views.blocked(SPEC, view).remedy
     view = change(view, S01, role=Role.PRIMARY, primary_id="", link=None, keys=0)
     what = plan(SPEC, view)
-    assert isinstance(what, Steps)
+    assert isinstance(what, Round)
     assert [type(step) for step in what.actions] == [Replicate]
     assert what.blocked is not None
     assert "u-s0-0" in what.blocked.reason

@@ -8,8 +8,9 @@ import pytest
 
 from tests.unit.dataplane.cluster.test_rebalance import formed, target
 from tests.unit.dataplane.cluster.views import change, change_peers
-from valkeyctl.dataplane.cluster.plan import Steps, plan
+from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.plan import Round
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
 from valkeyctl.dataplane.steps import Action, MigrateSlots, MoveKeys, Remind
 from valkeyctl.dataplane.view import Peer, View
@@ -32,7 +33,7 @@ def ready(*, since_9: bool) -> tuple[Spec, View]:
 
 def actions(spec: Spec, view: View) -> tuple[Action, ...]:
     what = plan(spec, view)
-    assert isinstance(what, Steps)
+    assert isinstance(what, Round)
     return what.actions
 
 

@@ -6,7 +6,8 @@ from dataclasses import replace
 
 from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import DOWN, S00, S01, S10, S11, S20, S21, SPEC, absent, change, formed
-from valkeyctl.dataplane.cluster.plan import Steps, plan
+from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.plan import Round
 from valkeyctl.dataplane.steps import AssignSlots, Forget, Promote, Replicate
 
 
@@ -18,7 +19,7 @@ def test_nobody_is_forgotten_while_a_replica_may_take_over() -> None:
     view = world.view()
     assert not [step for step in views.actions(SPEC, view) if isinstance(step, Forget | AssignSlots)]
     what = plan(SPEC, view)
-    assert isinstance(what, Steps)
+    assert isinstance(what, Round)
     assert any("s0-1 takes over from t-s0-0" in line for line in what.describe())
     world.settle()
     forgets = [step for step in views.actions(SPEC, world.view()) if isinstance(step, Forget)]
@@ -33,7 +34,7 @@ def test_a_lost_owner_is_kept_while_an_absent_replica_may_have_its_data() -> Non
     view = absent(world.view(), S01)
     assert not [step for step in views.actions(SPEC, view) if isinstance(step, Forget | AssignSlots)]
     what = plan(SPEC, view)
-    assert isinstance(what, Steps)
+    assert isinstance(what, Round)
     assert any("may have the only copy of the data of t-s0-0" in line for line in what.describe())
 
 
@@ -82,7 +83,7 @@ def test_nobody_is_forgotten_while_an_election_is_due_in_another_shard() -> None
     for step in views.actions(SPEC, world.view()):
         world.take(step)
     what = plan(SPEC, world.view())
-    assert isinstance(what, Steps)
+    assert isinstance(what, Round)
     assert any("s0-1 takes over from t-s0-0" in line for line in what.describe())
     assert not [step for step in what.actions if isinstance(step, Forget)]
     world.settle()

@@ -6,10 +6,10 @@ import pytest
 
 from tests.unit.dataplane.cluster.views import S00, S01, S10, SPEC, change, change_peers, formed
 from valkeyctl.dataplane.cluster import shards as module
-from valkeyctl.dataplane.cluster.plan import Steps, plan
+from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker, pings_take_s
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Done
+from valkeyctl.dataplane.plan import Done, Round
 from valkeyctl.dataplane.view import View
 
 TAKE_S = pings_take_s(SPEC)
@@ -35,7 +35,7 @@ def test_who_was_lacked_has_to_stay_known(clock: list[float], member: Member) ->
     clock[0] += TAKE_S - 0.1
     known_again = View(run.mark(right.outcomes))
     assert lacked(known_again) == {member}
-    assert isinstance(plan(SPEC, known_again), Steps)
+    assert isinstance(plan(SPEC, known_again), Round)
     assert lacked(View(run.mark(wrong.outcomes))) == {member}
     clock[0] += TAKE_S - 0.1
     assert lacked(View(run.mark(right.outcomes))) == {member}

@@ -10,9 +10,9 @@ from tests.unit.dataplane.cluster.test_properties import finish
 from tests.unit.dataplane.cluster.test_rebalance import formed, target
 from tests.unit.dataplane.cluster.views import change
 from tests.unit.dataplane.cluster.world import PHASES, World
-from valkeyctl.dataplane.cluster.plan import Steps, plan
+from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Blocked, Done
+from valkeyctl.dataplane.plan import Blocked, Done, Round
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
 from valkeyctl.dataplane.steps import (
     Action,
@@ -36,7 +36,7 @@ def drained(spec: Spec = FOUR) -> World:
     world.become(target(spec.shards - 1, spec.replicas, spec.layout))
     while any(world.at(member).slots for member in world.spec.leaving):
         what = plan(world.spec, world.view())
-        assert isinstance(what, Steps)
+        assert isinstance(what, Round)
         for step in what.actions:
             world.take(step)
         world.settle()
@@ -52,7 +52,7 @@ def banned_by_one(world: World, member: Member) -> None:
 
 def actions(world: World) -> tuple[Action, ...]:
     what = plan(world.spec, world.view())
-    assert isinstance(what, Steps)
+    assert isinstance(what, Round)
     return what.actions
 
 
@@ -166,7 +166,7 @@ def test_slots_that_change_hands_while_all_are_asked_are_nobody_elses() -> None:
     world = formed(FOUR)
     world.become(target(3, 0, FOUR.layout))
     what = plan(world.spec, world.view())
-    assert isinstance(what, Steps)
+    assert isinstance(what, Round)
     moves = [step for step in what.actions if isinstance(step, MigrateSlots)]
     for step in moves:
         world.take(step)
@@ -176,7 +176,7 @@ def test_slots_that_change_hands_while_all_are_asked_are_nobody_elses() -> None:
     taker = moves[0].to
     torn = View({**late.outcomes, taker: replace(early.nodes[taker])})
     what = plan(world.spec, torn)
-    assert isinstance(what, Steps)
+    assert isinstance(what, Round)
     assert not [step for step in what.actions if isinstance(step, AssignSlots | DropSlots)]
 
 
@@ -192,7 +192,7 @@ def test_slots_that_came_back_long_ago_arent_on_their_way() -> None:
     there_there = replace(there, gives=False, other_id=world.at(owner).node_id)
     view = change(view, other, jobs=(replace(back, gives=True, other_id=world.at(owner).node_id), there_there))
     what = plan(world.spec, view)
-    assert isinstance(what, Steps)
+    assert isinstance(what, Round)
     assert [step.slots for step in what.actions if isinstance(step, AssignSlots)] == [gone]
 
 
@@ -207,7 +207,7 @@ def test_who_is_being_introduced_isnt_let_go_before_that_has_ended() -> None:
     met = replace(met, address=there.address, port=there.port, slots=SlotSet())
     still = change(view, one, peers={**view.nodes[one].peers, met.node_id: met})
     what = plan(world.spec, still)
-    assert isinstance(what, Steps)
+    assert isinstance(what, Round)
     assert not what.actions
     assert "nobody is being introduced to it any more" in "; ".join(what.describe())
 

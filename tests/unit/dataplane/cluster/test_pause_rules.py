@@ -21,10 +21,10 @@ from tests.unit.dataplane.cluster.views import (
     formed,
 )
 from valkeyctl.dataplane.cluster.pause import in_sync_with_primary, plan_pause, serving_primaries
-from valkeyctl.dataplane.cluster.plan import Plan, Steps
+from valkeyctl.dataplane.cluster.plan import Plan
 from valkeyctl.dataplane.info import disk_trouble, kept_trouble, log_trouble
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Done
+from valkeyctl.dataplane.plan import Done, Round
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
 from valkeyctl.dataplane.view import Peer, View
 
@@ -37,7 +37,7 @@ def decided(view: View, members: frozenset[Member] = ALL, *, exactly: bool = Fal
 
 def waits(view: View, members: frozenset[Member] = ALL, *, exactly: bool = False) -> tuple[str, ...]:
     what = decided(view, members, exactly=exactly)
-    assert isinstance(what, Steps), what
+    assert isinstance(what, Round), what
     assert what.actions == (), "nothing is done"
     return what.describe()
 
@@ -88,7 +88,7 @@ def test_of_a_shard_without_slots_nothing_is_waited_for(exactly: bool) -> None: 
     spec = replace(SPEC, layout=(*planned_layout(2), SlotSet()), explicit=True)
     view = formed(spec).view()
     assert plan_pause(spec, view, members=ALL, exactly=exactly) == Done()
-    assert isinstance(plan_pause(spec, absent(view, S10), members=ALL, exactly=exactly), Steps)
+    assert isinstance(plan_pause(spec, absent(view, S10), members=ALL, exactly=exactly), Round)
 
 
 @pytest.mark.parametrize(

@@ -14,12 +14,13 @@ from hypothesis import strategies as st
 
 from tests.budget import examples
 from tests.unit.dataplane.cluster.world import World
-from valkeyctl.dataplane.cluster.conditions import Phase, report
-from valkeyctl.dataplane.cluster.plan import Steps, plan
+from valkeyctl.dataplane.cluster.conditions import report
+from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Blocked, Done
+from valkeyctl.dataplane.plan import Blocked, Done, Round
 from valkeyctl.dataplane.slots import Layout, SlotSet, planned_layout
-from valkeyctl.dataplane.view import Role
+from valkeyctl.dataplane.steps import Action
+from valkeyctl.dataplane.view import Phase, Role
 
 MOST_ROUNDS = 60
 MAJORITY_LOST = "primaries are gone for good"
@@ -46,13 +47,13 @@ def specs(draw: st.DrawFn) -> Spec:
     return Spec("t", shards, replicas, planned_layout(shards))
 
 
-def some_of(data: st.DataObject, what: Steps) -> Steps:
+def some_of(data: st.DataObject, what: Round[Action]) -> Round[Action]:
     """Any part of a plan, in its order: what a run that died left done."""
     picked = data.draw(st.lists(st.booleans(), min_size=len(what.actions), max_size=len(what.actions)))
-    return Steps(tuple(step for step, take in zip(what.actions, picked, strict=True) if take))
+    return Round(tuple(step for step, take in zip(what.actions, picked, strict=True) if take))
 
 
-def advance(world: World, what: Steps) -> None:
+def advance(world: World, what: Round[Action]) -> None:
     for step in what.actions:
         world.take(step)
         world.check()
@@ -63,7 +64,7 @@ def finish(world: World) -> Done | Blocked:
     world.new_run()
     for _ in range(MOST_ROUNDS):
         what = plan(world.spec, world.view())
-        if not isinstance(what, Steps):
+        if not isinstance(what, Round):
             return what
         advance(world, what)
         world.settle()
@@ -91,7 +92,7 @@ def interfere(world: World, data: st.DataObject) -> None:
     match data.draw(st.sampled_from(["part of a plan", "settle", "write", "replace", "remove", "wrong primary"])):
         case "part of a plan":
             what = plan(world.spec, world.view(for_s=data.draw(st.sampled_from([0.0, 60.0]))))
-            if isinstance(what, Steps):
+            if isinstance(what, Round):
                 advance(world, some_of(data, what))
         case "remove":
             world.remove(member)
@@ -143,7 +144,7 @@ def test_reaches_the_goal_through_any_parts_of_plans(data: st.DataObject) -> Non
     world = World(data.draw(specs()))
     for _ in range(MOST_ROUNDS):
         what = plan(world.spec, world.view())
-        if not isinstance(what, Steps):
+        if not isinstance(what, Round):
             break
         assert plan(world.spec, world.view()) == what, "the same view gives the same plan"
         part = some_of(data, what)
@@ -228,7 +229,7 @@ def test_the_best_copies_take_over_where_that_was_declared(data: st.DataObject) 
     world.settle()
     for _ in range(data.draw(st.integers(0, 8))):
         what = plan(world.spec, world.view(for_s=60.0))
-        if isinstance(what, Steps):
+        if isinstance(what, Round):
             advance(world, some_of(data, what))
         world.settle()
     for member in lost:
@@ -242,7 +243,7 @@ def test_the_best_copies_take_over_where_that_was_declared(data: st.DataObject) 
 def test_forms_in_few_rounds(shards: int, replicas: int) -> None:
     world = World(Spec("t", shards, replicas, planned_layout(shards)))
     rounds = 0
-    while isinstance(what := plan(world.spec, world.view()), Steps):
+    while isinstance(what := plan(world.spec, world.view()), Round):
         advance(world, what)
         world.settle()
         rounds += 1

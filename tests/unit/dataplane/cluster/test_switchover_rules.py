@@ -22,16 +22,14 @@ from tests.unit.dataplane.cluster.views import (
     formed,
 )
 from tests.unit.dataplane.cluster.world import World
-from valkeyctl.dataplane.cluster.conditions import Phase
 from valkeyctl.dataplane.cluster.conditions import report as report_of
-from valkeyctl.dataplane.cluster.plan import Steps
 from valkeyctl.dataplane.cluster.plan import plan as plan_of
 from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_retreat, plan_roles
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Done
+from valkeyctl.dataplane.plan import Done, Round
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
 from valkeyctl.dataplane.steps import Forget, Remind, Switchover, summarize_steps
-from valkeyctl.dataplane.view import Role, View
+from valkeyctl.dataplane.view import Phase, Role, View
 
 WANTED = replace(SPEC, formed=True, primaries={0: 1, 2: 1})
 
@@ -59,7 +57,7 @@ def test_roles_that_are_there_and_shards_that_are_not_named_are_left_alone() -> 
 def test_until_it_moves_it_is_not_done_and_says_why() -> None:
     view = change(formed().view(), S01, link=DOWN)
     what = plan_of(WANTED, view)
-    assert isinstance(what, Steps)
+    assert isinstance(what, Round)
     assert handovers(WANTED, view) == [Switchover(S21, S20)], "the other shard needn't wait"
     assert "s0-1: wait until it is in sync with s0-0" in what.describe()
 
@@ -97,7 +95,7 @@ def test_no_role_moves_to_who_is_not_known_as_a_replica(deaf: tuple[Member, ...]
     wanted = replace(WANTED, primaries={0: 1})
     late = change_peers(world.view(), world.at(S01).node_id, deaf, _a_primary)
     for planned in (plan_of(wanted, late), plan_roles(wanted, late)):
-        assert isinstance(planned, Steps)
+        assert isinstance(planned, Round)
         assert planned.actions == tuple(Remind(S01, member) for member in deaf)
     one_voter = change_peers(world.view(), world.at(S01).node_id, [S20], _a_primary)
     assert handovers(wanted, one_voter) == [Switchover(S01, S00)], "two of three are enough"
@@ -151,12 +149,12 @@ def test_roles_alone_do_not_ask_whether_the_former_primary_follows() -> None:
     world.settle()
     view = change(world.view(), S00, link=DOWN)
     assert plan_roles(replace(SPEC, primaries={0: 1}), view) == Done()
-    assert isinstance(plan_of(replace(SPEC, primaries={0: 1}), view), Steps)
+    assert isinstance(plan_of(replace(SPEC, primaries={0: 1}), view), Round)
 
 
 def test_roles_alone_wait_for_a_shard_without_a_primary() -> None:
     view = absent(formed().view(), S00)
-    assert isinstance(plan_roles(replace(SPEC, primaries={0: 1}), view), Steps)
+    assert isinstance(plan_roles(replace(SPEC, primaries={0: 1}), view), Round)
 
 
 # --- members that go -------------------------------------------------------------------------------------------------
@@ -171,19 +169,19 @@ def test_primaries_among_those_that_go_hand_over_to_the_best_that_stays() -> Non
     assert [node.member for node in leaving_primaries(WIDE, view, keep=2)] == [Member(1, 2)]
     ahead = change(view, Member(1, 1), offset=100)
     ahead = change(ahead, Member(1, 2), offset=100)
-    assert plan_retreat(WIDE, ahead, keep=2) == Steps((Switchover(Member(1, 1), Member(1, 2)),))
+    assert plan_retreat(WIDE, ahead, keep=2) == Round((Switchover(Member(1, 1), Member(1, 2)),))
     full = change(ahead, Member(1, 1), disk_trouble="the append-only file couldn't be written to")
-    assert plan_retreat(WIDE, full, keep=2) == Steps((Switchover(Member(1, 0), Member(1, 2)),))
+    assert plan_retreat(WIDE, full, keep=2) == Round((Switchover(Member(1, 0), Member(1, 2)),))
 
 
 def test_none_goes_while_none_that_stays_is_in_sync_or_the_primary_is_unknown() -> None:
     world = formed(replace(WIDE, primaries={1: 2}))
     behind = change(change(world.view(), Member(1, 0), link=DOWN), Member(1, 1), link=DOWN)
     what = plan_retreat(WIDE, behind, keep=2)
-    assert isinstance(what, Steps)
+    assert isinstance(what, Round)
     assert not what.actions
     what = plan_retreat(WIDE, absent(world.view(), Member(1, 2)), keep=2)
-    assert isinstance(what, Steps)
+    assert isinstance(what, Round)
     assert not what.actions
 
 
@@ -192,7 +190,7 @@ def test_before_members_go_nothing_is_formed_anew() -> None:
     world = World(WIDE)
     for _ in range(5):
         what = plan_retreat(WIDE, world.view(), keep=2)
-        assert isinstance(what, Steps)
+        assert isinstance(what, Round)
         for step in what.actions:
             world.take(step)
         world.settle()
@@ -205,13 +203,13 @@ def test_a_shard_that_has_given_all_it_had_has_no_role_to_move() -> None:
     world = formed(six)
     world.become(Spec("t", 3, 1, planned_layout(3), formed=True))
     assert isinstance(plan_retreat(six, world.view(), keep=1), Done)
-    while isinstance(what := plan_of(world.spec, world.view()), Steps):
+    while isinstance(what := plan_of(world.spec, world.view()), Round):
         for step in what.actions:
             world.take(step)
         world.settle()
     assert plan_retreat(six, world.view(), keep=1) == Done()
     without = absent(world.view(), S00)
-    assert isinstance(plan_retreat(six, without, keep=1), Steps), "one that had slots is waited for all the same"
+    assert isinstance(plan_retreat(six, without, keep=1), Round), "one that had slots is waited for all the same"
 
 
 def test_a_role_that_is_declared_for_a_shard_without_slots_is_not_waited_for() -> None:

@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 from tests.unit.dataplane.cluster.world import World
-from valkeyctl.dataplane.cluster.plan import Steps, plan
+from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
-from valkeyctl.dataplane.plan import Blocked
+from valkeyctl.dataplane.plan import Blocked, Round
 from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.dataplane.steps import Action
 from valkeyctl.dataplane.view import Absent, NodeView, Peer, ReplicaLink, Unreachable, View, Why
@@ -21,7 +21,7 @@ DOWN = ReplicaLink(up=False, syncing=False, was_up=True)
 def formed(spec: Spec = SPEC, *, keys: bool = True, version: str = "9.1.2") -> World:
     """Return a model that matches its spec. With `keys`, every shard holds a key."""
     world = World(spec, version)
-    while isinstance(next_plan := plan(spec, world.view()), Steps):
+    while isinstance(next_plan := plan(spec, world.view()), Round):
         for step in next_plan.actions:
             world.take(step)
         world.settle()
@@ -88,13 +88,13 @@ def stranger(number: int, **facts: object) -> Peer:
 def actions(spec: Spec, view: View) -> tuple[Action, ...]:
     """Return the steps of the plan, if it has any."""
     next_plan = plan(spec, view)
-    return next_plan.actions if isinstance(next_plan, Steps) else ()
+    return next_plan.actions if isinstance(next_plan, Round) else ()
 
 
 def waits(spec: Spec, view: View) -> str:
     """Assert that the plan only waits, and return its reasons as one string."""
     next_plan = plan(spec, view)
-    assert isinstance(next_plan, Steps), next_plan
+    assert isinstance(next_plan, Round), next_plan
     assert not next_plan.actions, next_plan.describe()
     return "; ".join(next_plan.describe())
 

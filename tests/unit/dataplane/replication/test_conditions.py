@@ -10,9 +10,9 @@ from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, chan
 from tests.unit.dataplane.sentinel.views import SPEC as WATCHED
 from tests.unit.dataplane.sentinel.views import monitoring
 from tests.unit.dataplane.sentinel.world import formed as watched
-from valkeyctl.dataplane.cluster.conditions import Condition, Phase, Status
 from valkeyctl.dataplane.replication.conditions import ENDPOINTS, report, together
 from valkeyctl.dataplane.sentinel.conditions import report as report_sentinels
+from valkeyctl.dataplane.view import Condition, Phase, Status
 
 SERVERS = report(SPEC, formed().view())
 SENTINELS = report_sentinels(WATCHED, watched().view())

@@ -7,7 +7,6 @@ from dataclasses import replace
 import pytest
 
 from tests.unit.dataplane.replication.world import PORT, World
-from valkeyctl.dataplane.cluster.conditions import Phase
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.plan import Blocked, Done, Round
 from valkeyctl.dataplane.replication.conditions import report
@@ -30,7 +29,7 @@ from valkeyctl.dataplane.replication.plan import (
     Switchover,
     plan,
 )
-from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable, Why
+from valkeyctl.dataplane.view import Absent, Phase, ReplicaLink, Role, Unreachable, Why
 
 SPEC = ReplicationSpec("t", 2, formed=True)
 A, B, C = SPEC.members

@@ -14,12 +14,11 @@ from hypothesis import strategies as st
 
 from tests.budget import examples
 from tests.unit.dataplane.replication.world import World
-from valkeyctl.dataplane.cluster.conditions import Phase
 from valkeyctl.dataplane.plan import Blocked, Done, Round
 from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.plan import Action, Promote, plan
-from valkeyctl.dataplane.view import Role
+from valkeyctl.dataplane.view import Phase, Role
 
 MOST_ROUNDS = 20
 HAPPENINGS = [

@@ -6,8 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.certificates import Authority
-from valkeyctl.dataplane.certificates import CertificateCheck, judge
-from valkeyctl.dataplane.tls import Certificates
+from valkeyctl.dataplane.tls import CertificateCheck, Certificates, judge
 
 MEMBERS = ("s-s0-0.s-headless.n.svc", "s-s0-1.s-headless.n.svc")
 
