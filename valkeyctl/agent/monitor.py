@@ -17,6 +17,7 @@ from valkeyctl.agent.client import Command, ErrorReply, Link, MalformedReply, Re
 from valkeyctl.agent.env import Log
 from valkeyctl.dataplane.candidates import AOF_KINDS, Data
 from valkeyctl.dataplane.cluster import parse
+from valkeyctl.dataplane.info import is_database
 from valkeyctl.dataplane.model import Address, Endpoint
 from valkeyctl.dataplane.replication import parse as replication_parse
 from valkeyctl.dataplane.replication.model import ServerView
@@ -160,7 +161,7 @@ class DatasetState(ServerState):
     @cached_property
     def holds_keys(self) -> bool:
         """Return whether any database has a key."""
-        return any(replication_parse.is_database(name) for name in self.facts)
+        return any(is_database(name) for name in self.facts)
 
     @property
     def linked(self) -> bool:
