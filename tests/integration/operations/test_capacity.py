@@ -10,7 +10,7 @@ import pytest
 from tests.dataplane.test_weigh import fill
 from tests.integration.operations.test_rollout import STATUS, Stage, stages
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.dataplane.cluster import capacity_check
+from valkeyctl.dataplane.cluster import capacity
 from valkeyctl.dataplane.errors import Blocked
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.client import connect, path_of
@@ -88,7 +88,7 @@ def test_slots_that_need_the_memory_of_new_pods_wait_for_these_and_others_make_r
     pods_first: bool,
 ) -> None:
     # Who has the memory already waits for nobody to get more: that comes with the new Pods.
-    monkeypatch.setattr(capacity_check, "PATIENCE_S", float("inf"))
+    monkeypatch.setattr(capacity, "PATIENCE_S", float("inf"))
     stage.sets.declare("r2")
     stage.fleet.options = {"maxmemory": MUCH}
     more = {"workload_revision": "r2", "slots": slots, "settings": {"live": {"maxmemory": MUCH}}}
