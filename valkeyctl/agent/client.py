@@ -17,6 +17,7 @@ from valkey import exceptions
 from valkey._parsers import _RESP2Parser  # pyright: ignore[reportPrivateUsage]  # valkey-py is pinned exactly
 
 from valkeyctl.dataplane.client import SocketConnection
+from valkeyctl.dataplane.info import parse_info
 
 Command = Sequence[str | int | bytes]
 Secure = Callable[[socket.socket], socket.socket]
@@ -151,12 +152,16 @@ def connected(
     raise PermissionError(reason)
 
 
-def fields_of(reply: Reply) -> dict[str, str]:
-    """Return the `name:value` lines of a reply to INFO. Raises MalformedReply if the reply is not a string."""
+def text_of(reply: Reply) -> bytes:
+    """Return a string reply. Raises MalformedReply for any other type."""
     if not isinstance(reply, bytes):
-        raise MalformedReply("a reply of another kind than was asked for")
-    pairs = (line.partition(":") for line in reply.decode(errors="replace").splitlines())
-    return {name: value.strip() for name, colon, value in pairs if colon}
+        raise MalformedReply("expected a string reply")
+    return reply
+
+
+def fields_of(reply: Reply) -> dict[str, str]:
+    """Return the fields of a reply to `INFO`. Raises MalformedReply if the reply is not a string."""
+    return parse_info(text_of(reply))
 
 
 @contextmanager

@@ -20,7 +20,7 @@ from valkeyctl.agent.failover.cluster_takeover import Promotion, Upstream
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.monitor import ServerState
 from valkeyctl.agent.peers import NotOurs, PeerApi, Peers
-from valkeyctl.agent.prestop import LastCopy, Switchover
+from valkeyctl.agent.prestop import ClusterSwitchover, LastCopy, PreStop
 from valkeyctl.agent.runtime import Part, Runtime, ShutdownSignal
 from valkeyctl.agent.self_report import ClusterStatusReporter
 from valkeyctl.agent.startup_gate import StartupGate
@@ -50,8 +50,11 @@ class Agent(BaseAgent):
             self.watch, self.telling, self.peers, log, connect=self.own_server, rules=files.rules
         )
         last_copy = LastCopy(environment, self.watch.look_again, self.api, log)
-        self.handover = Switchover(
-            IpcChannel(environment.run / "handover"), self.watch, self.server_at, log, last_copy.wait
+        self.handover = PreStop(
+            IpcChannel(environment.run / "handover"),
+            ClusterSwitchover(self.watch, self.server_at, log).to_best,
+            log,
+            wait=last_copy.wait,
         )
         self.watch.listeners += [self.gate.listen, self.telling.note, self.promotion.note, self._learn_peer_addresses]
         self.web = self.open({peers.PATH: self._handle_peer_request, "/may-end": last_copy.answer})

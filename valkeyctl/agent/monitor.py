@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import select
 import threading
@@ -13,12 +14,12 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import cached_property
 
-from valkeyctl.agent.client import Command, ErrorReply, Link, MalformedReply, Reply, connected
+from valkeyctl.agent.client import Command, ErrorReply, Link, MalformedReply, Reply, connected, text_of
 from valkeyctl.agent.env import Log
 from valkeyctl.dataplane.candidates import AOF_KINDS, Data
 from valkeyctl.dataplane.cluster import parse
-from valkeyctl.dataplane.info import is_database
-from valkeyctl.dataplane.model import Address, Endpoint
+from valkeyctl.dataplane.info import ListedReplica, listed_replicas, parse_info
+from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.replication import parse as replication_parse
 from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY
@@ -73,9 +74,12 @@ class ServerState:
     @cached_property
     def facts(self) -> Mapping[str, str]:
         """Return the fields of `INFO` and `CLUSTER INFO` by name. Empty unless the server is serving."""
-        text = b"\n".join((self.info, self.cluster_info)).decode(errors="replace")
-        pairs = (line.partition(":") for line in text.split("\n"))
-        return {name: value.strip() for name, colon, value in pairs if colon}
+        return parse_info(b"\n".join((self.info, self.cluster_info)))
+
+    @cached_property
+    def online_replicas(self) -> tuple[ListedReplica, ...]:
+        """Return the replicas of this server that have received the RDB file of their full sync."""
+        return tuple(replica for replica in listed_replicas(self.facts) if replica.online and replica.at.host)
 
     @property
     def is_replica(self) -> bool:
@@ -158,11 +162,6 @@ class DatasetState(ServerState):
         """Return whether the server reports the primary role."""
         return self.facts.get("role") == "master"
 
-    @cached_property
-    def holds_keys(self) -> bool:
-        """Return whether any database has a key."""
-        return any(is_database(name) for name in self.facts)
-
     @property
     def linked(self) -> bool:
         """Return whether the server is a replica whose link is up, with no full sync in progress."""
@@ -195,6 +194,17 @@ def of_dataset(state: ServerState) -> DatasetState | None:
     return state if isinstance(state, DatasetState) else None
 
 
+def in_sync(
+    state: ServerState, member_at: Callable[[str], Member | None], *, silent_s: float = math.inf
+) -> dict[Member, ListedReplica]:
+    """Return the online replicas of the local primary by member. Empty if the server is not a primary.
+
+    Replicas that have not acknowledged an offset for `silent_s` seconds are omitted.
+    """
+    responsive = () if state.is_replica else (one for one in state.online_replicas if (one.lag_s or 0) < silent_s)
+    return {member: one for one in responsive if (member := member_at(one.at.host)) is not None}
+
+
 def is_without_its_shard(nodes: bytes, pod: str) -> bool:
     """Return whether the server has yet to become a replica: it is a slotless primary, and its shard has a slot owner.
 
@@ -207,11 +217,6 @@ def is_without_its_shard(nodes: bytes, pod: str) -> bool:
     shard = f"{pod.rpartition('-')[0]}-"
     owners = (words for words in lines if len(words) > 8 and "master" in words[2])
     return any(words[1].partition(",")[2].startswith(shard) for words in owners)
-
-
-def is_numbered(name: str, what: str) -> bool:
-    """Return whether an `INFO` field name is the prefix `what` followed by a number, such as `db0` or `slave1`."""
-    return name.startswith(what) and name.removeprefix(what).isdigit()
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -423,13 +428,6 @@ class Watch:
         with self._changed:
             self._state = state
             self._changed.notify_all()
-
-
-def text_of(reply: Reply) -> bytes:
-    """Return a string reply. Raises MalformedReply for any other type."""
-    if not isinstance(reply, bytes):
-        raise MalformedReply("a reply of another kind than was asked for")
-    return reply
 
 
 def _description(state: ServerState) -> str:

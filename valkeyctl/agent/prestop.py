@@ -1,23 +1,29 @@
-"""The preStop hook: switches a primary over before shutdown, and protects the last copy of the data."""
+"""The preStop hook: protects the last copy of the data, and switches a primary over before it shuts down.
+
+`PreStop` is the flow for all topologies. A subclass of `Switchover` supplies the command that moves the primary role.
+"""
 
 from __future__ import annotations
 
-import re
 import threading
 import time
-from collections.abc import Callable, Iterator
+from abc import ABC, abstractmethod
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from valkeyctl.agent import http
-from valkeyctl.agent.client import ErrorReply, Link, MalformedReply
+from valkeyctl.agent.client import ErrorReply, Link, MalformedReply, fields_of
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.ipc import IpcChannel
-from valkeyctl.agent.monitor import Phase, ServerState, Watch, is_numbered
+from valkeyctl.agent.monitor import Phase, ServerState, Watch
 from valkeyctl.dataplane.candidates import Candidate, best_first
-from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import Member, pod_name
+from valkeyctl.dataplane.cluster.parse import SAY_HOW_FAR
+from valkeyctl.dataplane.errors import Interrupted, ValkeyctlError
+from valkeyctl.dataplane.info import ListedReplica
+from valkeyctl.dataplane.model import Address, Member, pod_name
+from valkeyctl.dataplane.replication.model import failover_to, switchover_result
 from valkeyctl.dataplane.steps import see_through
 from valkeyctl.kube.errors import ApiForbidden
 from valkeyctl.kube.labels import SERVES_ON_ANNOTATION, workload_name
@@ -25,80 +31,41 @@ from valkeyctl.kube.labels import SERVES_ON_ANNOTATION, workload_name
 if TYPE_CHECKING:
     from valkeyctl.kube.client import Api, Object
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The no-failover setting, which is enabled on all members while an instance is being paused.
-#
-# `cluster-replica-no-failover` only prevents automatic elections. The server still obeys `CLUSTER FAILOVER`, so callers
-# must check the setting before they send that command.
-
-SETTING = "cluster-replica-no-failover"
-
-
-def must_not_take_over(link: Link) -> bool:
-    """Return whether the server has the setting enabled; False for an unexpected reply. Raises as `Link.ask`."""
-    reply = link.ask(("CONFIG", "GET", SETTING))[0]
-    return isinstance(reply, list) and reply[1:] == [b"yes"]
-
+SOURCE = "prestop"
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Switchover before shutdown, for servers before 9.0, which do not do it themselves on SIGTERM.
-#
-# The server container's preStop hook sends a request over an `IpcChannel`, and returns on any answer.
+# The hook. Its script in the server container sends a request over an `IpcChannel`, and returns on any answer.
 
-WITHIN_S = 10.0
-"""Seconds allowed for the switchover. The server then stops anyway, and failover follows after the node timeout."""
-TRY_S = 5.5
-"""Seconds allowed per replica. The server abandons a manual failover after five seconds."""
-SWITCHOVER_POLL_S = 0.05
-_FAILOVER_COMMAND = ("CLUSTER", "FAILOVER")
-_REPLICA = re.compile(r"slave\d+")
+SWITCHOVER_TIMEOUT_S = 10.0
+"""Seconds allowed for the switchover. The server then stops anyway, and a failover follows."""
 
 
-@dataclass(frozen=True)
-class Copy:
-    """A replica as listed by its primary. `offset` is its replication offset in bytes."""
-
-    address: str
-    port: int
-    offset: int
-
-
-def copies(state: ServerState) -> list[Copy]:
-    """Return the online replicas of the local server, best candidate first."""
-    return best_first(_online(state), lambda replica: Candidate(None, replica.offset))
-
-
-def _online(state: ServerState) -> Iterator[Copy]:
-    """Parse `INFO` lines such as `slave0:ip=10.1.2.3,port=6379,state=online,offset=14,lag=0`."""
-    for name, value in state.facts.items():
-        if _REPLICA.fullmatch(name):
-            pairs = (part.partition("=") for part in value.split(","))
-            fields = {key: field_value for key, _, field_value in pairs}
-            if fields.get("state") == "online" and fields.get("ip"):
-                yield Copy(fields["ip"], int(fields.get("port", "0")), int(fields.get("offset", "0")))
-
-
-class Switchover:
-    """The handler of preStop requests on a cluster member."""
+class PreStop:
+    """The handler of preStop requests."""
 
     def __init__(
         self,
-        door: IpcChannel,
-        watch: Watch,
-        connect: Callable[[str, int], Link],
+        channel: IpcChannel,
+        switch_over: Callable[[float], str],
         log: Log,
+        *,
         wait: Callable[[Callable[[], None]], None],
+        before: Callable[[], None] = lambda: None,
+        after: Callable[[], None] = lambda: None,
     ) -> None:
         """Create the handler.
 
         Args:
-            door: The channel on which the hook sends its request.
-            connect: Returns an authenticated connection to an address and port, or raises OSError.
-            wait: `LastCopy.wait`, which is called before the switchover.
+            channel: The channel on which the hook sends its request.
+            switch_over: Switches over by a monotonic deadline and returns the outcome, as `Switchover.to_best` does.
+            wait: `LastCopy.wait`, which is called first.
+            before: Called before the switchover.
+            after: Called after the switchover, whatever its outcome.
         """
-        self._channel = door
-        self._watch = watch
-        self._connect = connect
+        self._channel = channel
+        self._switch_over = switch_over
+        self._before = before
+        self._after = after
         self._log = log
         self._wait = wait
 
@@ -109,46 +76,230 @@ class Switchover:
             token = self._channel.asked()
             if token:
                 self._wait(self._channel.still(beat))
-                outcome = self._switch_over()
-                self._log.info("handover", outcome)
+                self._before()
+                outcome = self._switch_over(time.monotonic() + SWITCHOVER_TIMEOUT_S)
+                self._log.info(SOURCE, outcome)
+                self._after()
                 self._channel.answer(token, outcome)
             self._channel.wait(1.0)
 
-    def _switch_over(self) -> str:
-        """Switch over to the best replica that accepts, and return a human-readable outcome."""
-        deadline = time.monotonic() + WITHIN_S
-        tried: set[tuple[str, int]] = set()
-        while (state := self._watch.look_again(1.0)).serving:
-            if state.is_replica:
-                return "the server is a replica" if not tried else "handed over: the server is a replica now"
-            best = next((copy for copy in copies(state) if (copy.address, copy.port) not in tried), None)
-            if time.monotonic() > deadline or best is None:
-                return "no replica took over" if tried else "there is no replica in sync to hand over to"
-            tried.add((best.address, best.port))
-            self._ask(best, min(deadline, time.monotonic() + TRY_S))
-        return f"the server is {state.phase}"
 
-    def _ask(self, replica: Copy, deadline: float) -> None:
-        """Send `CLUSTER FAILOVER` to one replica, and wait until the switchover completes or `deadline` passes."""
+def holds_writes(own_server: Callable[[], Link]) -> bool:
+    """Return whether `CLIENT PAUSE` is in effect, as before an instance is paused. False on a connection error."""
+    try:
+        with own_server() as link:
+            return fields_of(link.ask(("INFO", "clients"))[0]).get("paused_reason") == "client_pause"
+    except (OSError, MalformedReply):
+        return False
+
+
+def must_not_take_over(link: Link) -> bool:
+    """Return whether `cluster-replica-no-failover` is set, as while an instance is being paused. Raises as `Link.ask`.
+
+    The setting only prevents automatic elections. The server still obeys `CLUSTER FAILOVER`, so callers must check it
+    before they send that command.
+    """
+    reply = link.ask(("CONFIG", "GET", "cluster-replica-no-failover"))[0]
+    return isinstance(reply, list) and reply[1:] == [b"yes"]
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The switchover.
+
+POLL_TIMEOUT_S = 1.0
+"""Seconds to wait for a new poll of the local server."""
+
+
+class Switchover(ABC):
+    """A switchover from the local server to the best replica that accepts it."""
+
+    _MEMBERS_ONLY = True
+    """Whether to skip replicas that are not members. Any server can attach itself with `REPLICAOF`."""
+    _MIN_ATTEMPT_S = 0.0
+    """Seconds that must remain until the deadline to start another attempt."""
+
+    def __init__(self, watch: Watch, log: Log, member_at: Callable[[str], Member | None] = lambda _host: None) -> None:
+        """Create the switchover. `member_at` maps the address under which a replica is listed to its member."""
+        self._watch = watch
+        self._member_at = member_at
+        self._log = log
+
+    def to_best(self, deadline: float) -> str:
+        """Try the online replicas, best candidate first, until one is promoted. Return the outcome for the log.
+
+        `deadline` is a monotonic time. Never raises.
+        """
+        tried: set[Address] = set()
+        while (state := self._watch.look_again(POLL_TIMEOUT_S)).serving:
+            if state.is_replica:
+                return (
+                    "switchover complete: the server is a replica now"
+                    if tried
+                    else "no switchover needed: the server is a replica"
+                )
+            best = next((replica for replica in self.candidates(state) if replica.at not in tried), None)
+            if best is None or time.monotonic() > deadline - self._MIN_ATTEMPT_S:
+                return (
+                    "switchover failed: no replica was promoted"
+                    if tried
+                    else "switchover skipped: no replica is in sync"
+                )
+            tried.add(best.at)
+            self._switch_to(best, deadline)
+        return f"switchover skipped: the server is {state.phase}"
+
+    def candidates(self, state: ServerState) -> list[ListedReplica]:
+        """Return the online replicas of the local server, best candidate first."""
+        eligible = (
+            replica for replica in state.online_replicas if not self._MEMBERS_ONLY or self._member_at(replica.at.host)
+        )
+        return best_first(eligible, lambda replica: Candidate(self._member_at(replica.at.host), replica.offset))
+
+    @abstractmethod
+    def _switch_to(self, replica: ListedReplica, deadline: float) -> None:
+        """Start a switchover to one replica, and wait until it ends or `deadline` passes. Errors are logged."""
+
+
+class ClusterSwitchover(Switchover):
+    """A switchover by `CLUSTER FAILOVER`. Only servers before 9.0 need it; later ones switch over on SIGTERM."""
+
+    _MEMBERS_ONLY = False  # A foreign replica rejects `CLUSTER FAILOVER`.
+    _ATTEMPT_S = 5.5
+    """Seconds allowed per replica. The server abandons a manual failover after five seconds."""
+    _POLL_S = 0.05
+
+    def __init__(self, watch: Watch, connect: Callable[[str, int], Link], log: Log) -> None:
+        """Create the switchover. `connect` returns an authenticated connection to a server, or raises OSError."""
+        super().__init__(watch, log)
+        self._connect = connect
+
+    def _switch_to(self, replica: ListedReplica, deadline: float) -> None:
+        host, command = replica.at.host, ("CLUSTER", "FAILOVER")
+        deadline = min(deadline, time.monotonic() + self._ATTEMPT_S)
         try:
-            with self._connect(replica.address, replica.port) as link:
+            with self._connect(host, replica.at.port) as link:
                 if must_not_take_over(link):
-                    self._log.info("handover", f"{replica.address} is told to take over from nobody, as for a pause")
+                    self._log.info(
+                        SOURCE, f"skipping replica {host}: cluster-replica-no-failover is set, as for a pause"
+                    )
                     return
-                reply = link.ask(_FAILOVER_COMMAND)[0]
+                reply = link.ask(command)[0]
                 if isinstance(reply, ErrorReply):
-                    self._log.warning("handover", f"{replica.address} refuses: {reply.text}")
+                    self._log.warning(SOURCE, f"replica {host} rejected CLUSTER FAILOVER: {reply.text}")
                     return
-                see_through(self._is_over, lambda: link.ask(_FAILOVER_COMMAND))
+                see_through(self._is_over, lambda: link.ask(command))
         except (OSError, MalformedReply) as error:
-            self._log.warning("handover", f"{replica.address} can't be asked: {error}")
+            self._log.warning(SOURCE, f"cannot send CLUSTER FAILOVER to replica {host}: {error}")
             return
         while time.monotonic() < deadline and not self._is_over():
-            time.sleep(SWITCHOVER_POLL_S)
+            time.sleep(self._POLL_S)
 
     def _is_over(self) -> bool:
-        state = self._watch.look_again(1.0)
+        state = self._watch.look_again(POLL_TIMEOUT_S)
         return state.is_replica or not state.serving
+
+
+class ReplicationSwitchover(Switchover):
+    """A switchover by `FAILOVER TO`, in a replication group without Sentinels."""
+
+    _CATCH_UP_MS = 4000
+    """Milliseconds for a replica to catch up while writes are paused. After that, the primary keeps its role."""
+    _POLL_S = 0.02
+    _REQUEST_ACKS_S = 1.0
+
+    def __init__(
+        self,
+        watch: Watch,
+        own_server: Callable[[], Link],
+        server_of: Callable[[Member], Link],
+        member_at: Callable[[str], Member | None],
+        log: Log,
+    ) -> None:
+        """Create the switchover. `own_server` and `server_of` return authenticated connections, or raise OSError."""
+        super().__init__(watch, log, member_at)
+        self._own_server = own_server
+        self._server_of = server_of
+
+    def _switch_to(self, replica: ListedReplica, deadline: float) -> None:
+        member = self._member_at(replica.at.host)
+        if member is None:
+            return
+        try:
+            with self._own_server() as link:
+                reply = link.ask(failover_to(replica.at, self._CATCH_UP_MS))[0]
+        except (OSError, MalformedReply) as error:
+            self._log.warning(SOURCE, f"cannot send FAILOVER TO {member} to the local server: {error}")
+            return
+        if isinstance(reply, ErrorReply):
+            self._log.warning(SOURCE, f"the local server rejected FAILOVER TO {member}: {reply.text}")
+            return
+        threading.Thread(target=self._request_acks, args=(member,), name="request-acks", daemon=True).start()
+        deadline = min(deadline, time.monotonic() + self._CATCH_UP_MS / 1000 + 1.0)
+        while time.monotonic() < deadline:
+            state = self._watch.look_again(POLL_TIMEOUT_S)
+            if not state.serving or switchover_result(state.facts) is not None:
+                return
+            time.sleep(self._POLL_S)
+
+    def _request_acks(self, member: Member) -> None:
+        """Make the replica acknowledge its offset now. `FAILOVER` waits for that, and it happens only once a second.
+
+        The replica sends the acknowledgment only to its primary, so no reply is read on this connection.
+        """
+        deadline = time.monotonic() + self._REQUEST_ACKS_S
+        try:
+            with self._server_of(member) as link:
+                while time.monotonic() < deadline:
+                    link.tell(SAY_HOW_FAR)
+                    time.sleep(self._POLL_S)
+        except (OSError, MalformedReply):
+            pass
+
+
+class SentinelSwitchover(Switchover):
+    """A switchover through the Sentinels, with the same planner that `pulumi up` uses."""
+
+    _MIN_ATTEMPT_S = 1.0
+
+    def __init__(
+        self,
+        watch: Watch,
+        member_at: Callable[[str], Member | None],
+        log: Log,
+        *,
+        reconcile: Callable[[Member, float, Callable[[], None]], None],
+        reported_primary: Callable[[], Member | None],
+    ) -> None:
+        """Create the switchover.
+
+        Args:
+            reconcile: Reconciles the Sentinels with a member as the desired primary, within a timeout in seconds. It
+                calls its third argument between steps, which raises Interrupted to end it.
+            reported_primary: Queries the Sentinels for the primary.
+        """
+        super().__init__(watch, log, member_at)
+        self._reconcile = reconcile
+        self._reported_primary = reported_primary
+
+    def _switch_to(self, replica: ListedReplica, deadline: float) -> None:
+        member = self._member_at(replica.at.host)
+        if member is None:
+            return
+        try:
+            self._reconcile(member, deadline - time.monotonic(), lambda: self._interrupt_when_done(member))
+        except Interrupted:
+            pass
+        except (ValkeyctlError, OSError) as error:
+            self._log.warning(SOURCE, f"switchover to {member} through the Sentinels failed: {_problem(error)}")
+
+    def _interrupt_when_done(self, target: Member) -> None:
+        state = self._watch.look_again(0.2)
+        if not state.serving or (state.is_replica and self._reported_primary() == target):
+            raise Interrupted("the switchover is complete")
+
+
+def _problem(error: Exception) -> str:
+    return error.problem if isinstance(error, ValkeyctlError) else str(error)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -166,7 +317,6 @@ ASK_S = 1.0
 """Seconds between queries to the API server, and the timeout of each request."""
 SILENT_S = 5.0
 """Seconds to wait initially for an unresponsive server, which may be a primary. A hung server must be let go."""
-SOURCE = "handover"
 
 
 @dataclass(frozen=True)
@@ -186,17 +336,13 @@ class Outlook:
     def saves(self, state: ServerState) -> bool:
         """Return whether the primary described by `state` has an in-sync replica that will outlive it."""
         # A replica is listed as online once the RDB is sent, but reports an offset only after loading it.
-        loaded = (copy for copy in copies(state) if copy.offset or state.facts.get("master_repl_offset") == "0")
-        return any(self.staying is None or copy.address in self.staying for copy in loaded)
+        loaded = (one for one in state.online_replicas if one.offset or state.facts.get("master_repl_offset") == "0")
+        return any(self.staying is None or one.at.host in self.staying for one in loaded)
 
 
 NOBODY = Outlook(0.0, coming=False, staying=frozenset())
 UNKNOWN = Outlook(5.0, coming=True, staying=None)
 """The assumption until the API server has responded."""
-
-
-def _has_keys(state: ServerState) -> bool:
-    return any(is_numbered(name, "db") for name in state.facts)
 
 
 class LastCopy:
@@ -221,7 +367,7 @@ class LastCopy:
         while state.phase is Phase.SILENT and time.monotonic() - since < SILENT_S:
             beat()
             state = self._poll(ASK_S)
-        while state.serving and not state.is_replica and _has_keys(state):
+        while state.serving and not state.is_replica and state.holds_keys:
             beat()
             now = time.monotonic()
             if now - queried_at >= ASK_S:

@@ -7,9 +7,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from valkeyctl.dataplane.model import Address
+
 # ----------------------------------------------------------------------------------------------------------------------
 # Fields. Format: https://valkey.io/commands/info/.
 
+_REPLICA_FIELD = re.compile(r"slave\d+")
 _DATABASE = re.compile(r"db\d+")
 
 
@@ -58,6 +61,41 @@ def keys_by_database(info: Mapping[str, str]) -> dict[str, int]:
 def key_count(info: Mapping[str, str]) -> int:
     """Return the number of keys in all databases. Raises KeyError or ValueError."""
     return sum(keys_by_database(info).values())
+
+
+@dataclass(frozen=True)
+class ListedReplica:
+    """A replica as its primary lists it in `INFO replication`.
+
+    `offset` is the acknowledged offset. `lag_s` is the seconds since the last acknowledgment, or None before the first.
+    """
+
+    at: Address
+    online: bool
+    offset: int
+    lag_s: int | None = None
+
+
+def is_replica_entry(name: str) -> bool:
+    """Return whether an `INFO` field name is the entry of a connected replica (`slave<n>`)."""
+    return _REPLICA_FIELD.fullmatch(name) is not None
+
+
+def listed_replicas(info: Mapping[str, str]) -> tuple[ListedReplica, ...]:
+    """Return the replicas that are connected to the server. Raises KeyError or ValueError."""
+    return tuple(_listed_replica(text) for name, text in info.items() if is_replica_entry(name))
+
+
+def _listed_replica(text: str) -> ListedReplica:
+    """Parse `ip=<address or name>,port=6379,state=online,offset=123,lag=0,…`. A lag of -1 becomes None."""
+    parts = parse_subfields(text)
+    lag = int(parts.get("lag", "-1"))
+    return ListedReplica(
+        Address(parts["ip"], int(parts["port"])),
+        online=parts["state"] == "online",
+        offset=int(parts["offset"]),
+        lag_s=lag if lag >= 0 else None,
+    )
 
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import time
 
 import pytest
 
@@ -11,7 +12,7 @@ from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.client import Link
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.monitor import Phase
-from valkeyctl.agent.prestop import Copy, Switchover, must_not_take_over
+from valkeyctl.agent.prestop import ClusterSwitchover, must_not_take_over
 
 YES = b"*2\r\n$27\r\ncluster-replica-no-failover\r\n$3\r\nyes\r\n"
 NO = b"*2\r\n$27\r\ncluster-replica-no-failover\r\n$2\r\nno\r\n"
@@ -31,15 +32,15 @@ def test_a_stopping_primary_hands_over_to_whom_it_may(answer: bytes, asked: bool
     replica = Scripted(lambda data: answer if b"CONFIG" in data else b"-ERR not now\r\n")
     log = io.StringIO()
     watch = PlayedWatch()
-    watch.turn(Phase.SERVING, info=b"role:master\r\n")
-    handover = Switchover(
-        None,  # type: ignore[arg-type]  # nobody knocks
+    watch.turn(
+        Phase.SERVING, info=b"role:master\r\nslave0:ip=127.0.0.1,port=%d,state=online,offset=1,lag=0\r\n" % replica.port
+    )
+    switchover = ClusterSwitchover(
         watch,  # type: ignore[arg-type]
         lambda address, port: Link(address, port, 5.0),
         Log(to=log),
-        lambda _beat: None,
     )
-    handover._ask(Copy("127.0.0.1", replica.port, 1), deadline=0.0)
+    switchover.to_best(deadline=time.monotonic() + 5.0)
     eventually(lambda: bool(replica.received))
     assert (b"FAILOVER" in b"".join(replica.received)) is asked
-    assert ("take over from nobody" in log.getvalue()) is not asked
+    assert ("cluster-replica-no-failover" in log.getvalue()) is not asked

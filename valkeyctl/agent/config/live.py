@@ -13,15 +13,13 @@ from typing import TypeAlias
 
 from valkeyctl.agent.client import ErrorReply, Link, fields_of
 from valkeyctl.agent.config.files import read_together
-from valkeyctl.dataplane.info import BUFFERS, differing, pairs_of
+from valkeyctl.dataplane.info import BUFFERS, differing, listed_replicas, pairs_of
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Directives. They are applied in a single `CONFIG SET`, so either all of them change or none does.
 
 MAXMEMORY = "maxmemory"
 LEAST_REPLICAS = "min-replicas-to-write"
-_IN_SYNC_REPLICA = re.compile(r"state=online,offset=[1-9]\d*,lag=[01]\b")
-"""The `INFO` entry of a replica that has just acknowledged an offset. A replica that is loading does not match."""
 _LINE = re.compile(r'(?P<name>[\w-]+) (?:"(?P<quoted>(?:[^"\\]|\\.)*)"|(?P<plain>.+))')
 
 
@@ -78,7 +76,8 @@ def replicas_in_touch(facts: Mapping[str, str]) -> float:
     """Return the number of in-sync replicas in `INFO`, or infinity for a replica, which needs none. Pure."""
     if facts.get("role") == "slave":
         return math.inf
-    return sum(name.startswith("slave") and _IN_SYNC_REPLICA.search(text) is not None for name, text in facts.items())
+    # A replica that is still loading is listed as online, but has not acknowledged an offset.
+    return sum(one.online and one.offset > 0 and one.lag_s in (0, 1) for one in listed_replicas(facts))
 
 
 def wanted(

@@ -39,12 +39,9 @@ def write(environment: Environment) -> None:
     with _lock:
         try:
             applied.begin(environment.config, environment.secret)
-            passwords = applied.passwords
             text = applied.base + applied.live + _pod_lines(environment, applied.signs_in_with)
             text += _appendonly_override(environment, applied)
-            replicas = "" if environment.architecture == CLUSTER else acl.replica_user(environment)
-            users = acl.users_file(passwords, acl.wanted(environment), replicas=replicas)
-            replace_file(environment.run / acl.ACL_FILE, users.encode())
+            acl.write_acl_file(environment)
             replace_file(environment.run / SERVER_FILE, text.encode())
         except FileNotFoundError as error:
             raise NotRendered(f"a file is missing: {error.filename}") from error

@@ -23,10 +23,9 @@ from valkeyctl.agent.failover.base import StartAs, Told, Wait
 from valkeyctl.agent.failover.sentinel_client import Failovers, SentinelAddresses, SentinelQuorum
 from valkeyctl.agent.failover.sentinel_rules import StartupState, is_hopeless, may_replace, start_as
 from valkeyctl.agent.member_status import MemberStatus
-from valkeyctl.agent.monitor import DatasetState, Watch, of_dataset
+from valkeyctl.agent.monitor import DatasetState, Watch, in_sync, of_dataset
 from valkeyctl.agent.peers import Peers, RecentStatusCache, loads, secure
 from valkeyctl.agent.replication.desired_state import DesiredStateCache
-from valkeyctl.agent.replication.prestop import in_sync
 from valkeyctl.agent.self_report import ReplicationStatusReporter
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY, asks_another

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from valkeyctl.agent import client, http, peers
 from valkeyctl.agent.base import PART_BEAT_S, BaseAgent
+from valkeyctl.agent.config.acl import ReplicationUserSync, SentinelUserSync
 from valkeyctl.agent.datadir import Unreadable
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover.base import FailoverMode, ManualMode
@@ -17,10 +18,8 @@ from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.monitor import DATASET_LOOK, ServerState, of_dataset
 from valkeyctl.agent.peers import NotOurs, PeerApi, Peers
-from valkeyctl.agent.prestop import LastCopy
-from valkeyctl.agent.replication.acl import ReplicationUserSync, SentinelUserSync
+from valkeyctl.agent.prestop import LastCopy, PreStop, ReplicationSwitchover, SentinelSwitchover, holds_writes
 from valkeyctl.agent.replication.desired_state import DesiredStateCache
-from valkeyctl.agent.replication.prestop import PreStop, ReplicationSwitchover, SentinelSwitchover, holds_writes
 from valkeyctl.agent.replication.startup_gate import GateContext, ReplicationStartupGate
 from valkeyctl.agent.runtime import Part, Runtime
 from valkeyctl.agent.self_report import ReplicationStatusReporter
@@ -195,22 +194,34 @@ class ReplicationAgent(BaseAgent):
     def _make_sentinel_mode(self) -> SentinelMode:
         parts = Parts(self.environment, self.watch, self.telling, self.peers, self.known, self.log, self.own_server)
         sentinel_switchover = SentinelSwitchover(
-            self.environment,
             self.watch,
-            self.known,
-            self.peers.addresses,
-            lambda: self.known.named_by(decider.ask()),
-            lambda: self.watchers,
+            self.known.member_at,
             self.log,
+            reconcile=self._switch_over_through_sentinels,
+            reported_primary=lambda: self.known.named_by(decider.ask()),
         )
 
         def hand_over(deadline: float) -> str:
             """Bypass Sentinels that no longer monitor the group, so that a teardown does not register it again."""
-            return (sentinel_switchover if decider.decides else self.hand_over.to_best)(deadline)
+            return (sentinel_switchover if decider.decides else self.hand_over).to_best(deadline)
 
         decider = SentinelMode(parts, hand_over)
         self._mode_troubles = lambda: decider.troubles
         return decider
+
+    def _switch_over_through_sentinels(self, target: Member, timeout_s: float, check: Callable[[], None]) -> None:
+        declared = self.known.declared
+        if declared is not None:
+            self.watchers.hand_over(declared, self._endpoints, target, deadline_s=timeout_s, may_go_on=check)
+
+    def _endpoints(self) -> dict[Member, Endpoint]:
+        env = self.environment
+        known = {**self.peers.addresses(), env.member: env.address}
+        return {
+            member: Endpoint(member, f"{env.instance}-{member}", env.host_of(member), address, env.client_port)
+            for member, address in known.items()
+            if member in self.known.members
+        }
 
     def _note_role(self, state: ServerState) -> None:
         live = of_dataset(state)

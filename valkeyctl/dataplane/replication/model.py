@@ -8,7 +8,7 @@ from enum import StrEnum
 from functools import cached_property
 from typing import TypeAlias
 
-from valkeyctl.dataplane.info import Memory
+from valkeyctl.dataplane.info import ListedReplica, Memory
 from valkeyctl.dataplane.model import MAX_REPLICAS, Address, Endpoint, Member, member_of_host
 from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable
 
@@ -123,19 +123,6 @@ class History:
     offset: int
     second_id: str = ""
     second_end: int = 0
-
-
-@dataclass(frozen=True)
-class ListedReplica:
-    """A replica as its primary lists it in `INFO replication`.
-
-    `offset` is the acknowledged offset. `lag_s` is the seconds since the last acknowledgment, or None before the first.
-    """
-
-    at: Address
-    online: bool
-    offset: int
-    lag_s: int | None = None
 
 
 @dataclass(frozen=True)

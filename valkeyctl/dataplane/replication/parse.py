@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, cast
 
@@ -11,14 +10,14 @@ from valkeyctl.dataplane.info import (
     disk_trouble,
     is_loading,
     key_count,
+    listed_replicas,
     memory_of,
     parse_info,
-    parse_subfields,
     server_version,
     writes_log,
 )
 from valkeyctl.dataplane.model import Address, Endpoint
-from valkeyctl.dataplane.replication.model import History, ListedReplica, ServerView, SwitchoverState
+from valkeyctl.dataplane.replication.model import History, ServerView, SwitchoverState
 from valkeyctl.dataplane.view import ReplicaLink, Role
 
 if TYPE_CHECKING:
@@ -34,7 +33,6 @@ OBSERVATION: tuple[Command, ...] = (INFO, ANNOUNCED)
 #: OBSERVATION plus the memory section, which agents omit because they poll so often.
 WHOLE_OBSERVATION: tuple[Command, ...] = ((*INFO, "memory"), ANNOUNCED)
 
-_REPLICA_FIELD = re.compile(r"slave\d+")
 _SWITCHOVER_STATES = {
     "no-failover": SwitchoverState.NONE,
     "waiting-for-sync": SwitchoverState.WAITING,
@@ -64,7 +62,7 @@ def server_view(endpoint: Endpoint, info: object, announced: object) -> ServerVi
         history=_history(fields, replica=replica),
         upstream=Address(fields["master_host"], int(fields["master_port"])) if replica else None,
         link=ReplicaLink.from_info(fields) if replica else None,
-        replicas=tuple(_listed_replica(text) for name, text in fields.items() if _REPLICA_FIELD.fullmatch(name)),
+        replicas=listed_replicas(fields),
         handover=_SWITCHOVER_STATES[fields.get("master_failover_state", "no-failover")],
         announces=_text(cast("list[object]", announced)[1]),
         uptime_s=int(fields.get("uptime_in_seconds", "0")),
@@ -96,18 +94,6 @@ def _cut_off_s(told: Mapping[str, str]) -> int | None:
     # The field is present only while the link is down. -1 means that it has not been up since the server started.
     seconds = int(told.get("master_link_down_since_seconds", "-1"))
     return seconds if seconds >= 0 else None
-
-
-def _listed_replica(text: str) -> ListedReplica:
-    """Parse `ip=<address or name>,port=6379,state=online,offset=123,lag=0,…`. A lag of -1 becomes None."""
-    parts = parse_subfields(text)
-    lag = int(parts.get("lag", "-1"))
-    return ListedReplica(
-        Address(parts["ip"], int(parts["port"])),
-        online=parts["state"] == "online",
-        offset=int(parts["offset"]),
-        lag_s=lag if lag >= 0 else None,
-    )
 
 
 def _text(value: object) -> str:

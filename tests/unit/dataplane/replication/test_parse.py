@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.replication import parse
-from valkeyctl.dataplane.replication.model import History, ListedReplica, SwitchoverState
+from valkeyctl.dataplane.replication.model import History, SwitchoverState
 from valkeyctl.dataplane.view import ReplicaLink, Role
 
 HERE = Endpoint(Member(0, 0), "t-s0-0", "t-s0-0.headless.test.svc", "10.0.0.1")

@@ -9,12 +9,12 @@ from __future__ import annotations
 import itertools
 from dataclasses import dataclass, field, replace
 
+from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Endpoint, Member, pod_name
 from valkeyctl.dataplane.replication import plan
 from valkeyctl.dataplane.replication.model import (
     History,
     Lineage,
-    ListedReplica,
     Outcome,
     ReplicationSpec,
     ReplicationView,

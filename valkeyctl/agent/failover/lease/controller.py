@@ -38,9 +38,10 @@ from valkeyctl.agent.monitor import Phase, ReplicaOffsets, ServerState, of_datas
 from valkeyctl.agent.peers import RecentStatusCache
 from valkeyctl.dataplane.candidates import AOF_KINDS, Data, Kind
 from valkeyctl.dataplane.cluster.parse import SAY_HOW_FAR
+from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.election import MOST_LAG_BYTES
-from valkeyctl.dataplane.replication.model import ListedReplica, ReplicationSpec
+from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.parse import INFO
 from valkeyctl.kube.primary_lease import HolderIdentity, PrimaryLease, handed_to, reported
 

@@ -8,7 +8,7 @@ from functools import cached_property
 from typing import TypeAlias
 
 from valkeyctl.agent.member_status import LeasePeerStatus
-from valkeyctl.agent.monitor import is_numbered
+from valkeyctl.dataplane.info import is_database, is_replica_entry
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.replication import parse
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
@@ -97,11 +97,7 @@ FACTS = frozenset(
 
 def facts_of(info: Mapping[str, str]) -> Mapping[str, str]:
     """Return the `INFO` fields that are sent to peers."""
-    return {
-        name: value
-        for name, value in info.items()
-        if name in FACTS or is_numbered(name, "db") or is_numbered(name, "slave")
-    }
+    return {name: value for name, value in info.items() if name in FACTS or is_database(name) or is_replica_entry(name)}
 
 
 # ----------------------------------------------------------------------------------------------------------------------

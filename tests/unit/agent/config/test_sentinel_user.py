@@ -15,9 +15,10 @@ import pytest
 from tests.unit.agent.fakes import place
 from valkeyctl.agent.client import Link
 from valkeyctl.agent.config import acl, render
+from valkeyctl.agent.config.acl import SentinelUserSync
+from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover.sentinel import Parts, SentinelMode
-from valkeyctl.agent.replication.acl import SentinelUserSync
 
 
 class Server:
@@ -36,7 +37,9 @@ class Server:
 @pytest.fixture
 def here(tmp_path: Path) -> Environment:
     (tmp_path / "sentinel").write_bytes(b"one")
-    return replace(place(tmp_path), architecture="failover", sentinel_secret=tmp_path / "sentinel")
+    environment = replace(place(tmp_path), architecture="failover", sentinel_secret=tmp_path / "sentinel")
+    AppliedConfig(environment.run).begin(environment.config, environment.secret)
+    return environment
 
 
 def hashed(*passwords: str) -> tuple[str, ...]:
