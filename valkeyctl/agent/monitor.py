@@ -18,7 +18,7 @@ from valkeyctl.agent.client import Command, ErrorReply, Link, MalformedReply, Re
 from valkeyctl.agent.env import Log
 from valkeyctl.dataplane.candidates import AOF_KINDS, Data
 from valkeyctl.dataplane.cluster import parse
-from valkeyctl.dataplane.info import ListedReplica, listed_replicas, parse_info
+from valkeyctl.dataplane.info import ListedReplica, is_database, listed_replicas, parse_info
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.replication import parse as replication_parse
 from valkeyctl.dataplane.replication.model import ServerView
@@ -75,6 +75,11 @@ class ServerState:
     def facts(self) -> Mapping[str, str]:
         """Return the fields of `INFO` and `CLUSTER INFO` by name. Empty unless the server is serving."""
         return parse_info(b"\n".join((self.info, self.cluster_info)))
+
+    @cached_property
+    def holds_keys(self) -> bool:
+        """Return whether any database has a key."""
+        return any(is_database(name) for name in self.facts)
 
     @cached_property
     def online_replicas(self) -> tuple[ListedReplica, ...]:
