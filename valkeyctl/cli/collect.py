@@ -10,14 +10,14 @@ from http import HTTPStatus
 from itertools import repeat
 
 from valkeyctl.cli.members import MemberOverview, SentinelOverview, certificate_conditions, memory_conditions
-from valkeyctl.cli.replication import facts_of_sentinels, lines_of, look_with_a_kubeconfig, sentinels_of, servers_of
+from valkeyctl.cli.replication import facts_of_sentinels, look_with_a_kubeconfig, sentinels_of, servers_of
 from valkeyctl.dataplane.cluster.conditions import Report, report
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import upgraded_first
 from valkeyctl.dataplane.errors import InvalidSlots, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import Member, Spec, so_many
-from valkeyctl.dataplane.plan import PlanLine
+from valkeyctl.dataplane.plan import PlanLine, lines_of
 from valkeyctl.dataplane.pool import PATIENT_TIMEOUT_S
 from valkeyctl.dataplane.replication.conditions import DatasetReport
 from valkeyctl.dataplane.sentinel.model import Sentinel

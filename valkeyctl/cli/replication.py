@@ -7,13 +7,11 @@ from dataclasses import replace
 
 from valkeyctl.cli.members import MemberOverview, SentinelOverview
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Blocked, Plan, PlanLine, Round, StepT
 from valkeyctl.dataplane.pool import PATIENT_TIMEOUT_S
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ServerView
 from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelView
 from valkeyctl.dataplane.sentinel.state import SentinelState
-from valkeyctl.dataplane.steps import Wait
 from valkeyctl.dataplane.view import Absent, Role
 from valkeyctl.kube.discovery import Directory, SentinelDirectory
 from valkeyctl.kube.pod_diagnosis import remarks, why_silent
@@ -150,16 +148,3 @@ def _sentinel(k: SentinelState, one: Sentinel, fact: PodFacts, zones: Mapping[st
         version=outcome.version,
         problem="; ".join(problems),
     )
-
-
-def lines_of(planned: Plan[StepT]) -> tuple[PlanLine, ...]:
-    """Describe a plan's steps for display, followed by what blocks it, if anything. Empty if the plan is Done."""
-    if isinstance(planned, Blocked):
-        return (PlanLine(f"come to a stop: {planned.reason}. {planned.remedy}".rstrip(". ") + ".", blocked=planned),)
-    if isinstance(planned, Round):
-        steps = planned.steps
-        lines = (
-            PlanLine(step.describe(), wait_reason=step.reason if isinstance(step, Wait) else None) for step in steps
-        )
-        return (*lines, *(lines_of(planned.blocked) if planned.blocked else ()))
-    return ()

@@ -104,6 +104,19 @@ class PlanLine:
     wait_reason: WaitReason | None = None
 
 
+def lines_of(planned: Plan[StepT]) -> tuple[PlanLine, ...]:
+    """Describe a plan's steps for display, followed by what blocks it, if anything. Empty if the plan is Done."""
+    if isinstance(planned, Blocked):
+        return (PlanLine(f"fail: {planned.reason}. {planned.remedy}".rstrip(". ") + ".", blocked=planned),)
+    if isinstance(planned, Round):
+        steps = planned.steps
+        lines = (
+            PlanLine(step.describe(), wait_reason=step.reason if isinstance(step, Wait) else None) for step in steps
+        )
+        return (*lines, *(lines_of(planned.blocked) if planned.blocked else ()))
+    return ()
+
+
 @dataclass
 class Gathered(Generic[StepT]):
     """A collector for the results of a planner's rules.

@@ -16,10 +16,9 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, unschedulable, waiting, workload
 from valkeyctl.cli.collect import Overview, find_instances, wrong
 from valkeyctl.cli.main import _amiss, _remarks, app, code_of
-from valkeyctl.cli.replication import lines_of
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Blocked, Done, PlanLine, Round
+from valkeyctl.dataplane.plan import Blocked, Done, PlanLine, Round, lines_of
 from valkeyctl.dataplane.steps import Wait
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.client import Api
@@ -228,7 +227,7 @@ def test_a_server_that_is_not_running_is_told_with_where_to_see_why(
 
 def test_what_ends_an_up_is_told_as_that() -> None:
     gone = Blocked("shard 1: s1-0 is gone", "Bring it back.")
-    stop = PlanLine("come to a stop: shard 1: s1-0 is gone. Bring it back.", blocked=gone)
+    stop = PlanLine("fail: shard 1: s1-0 is gone. Bring it back.", blocked=gone)
     assert lines_of(gone) == (stop,)
     wait = Wait(Member(0, 0), "any text", WaitReason.POD_MISSING)
     assert lines_of(Round[Wait]((), (wait,), gone)) == (
@@ -243,7 +242,7 @@ def test_what_takes_a_person_is_told_behind_any_number_of_steps() -> None:
     waits = tuple(Wait(Member(shard, 0), "it answers") for shard in range(12))
     todo = lines_of(Round[Wait]((), waits, Blocked("the data of shard 1 is gone", "Bring it back.")))
     told = [line for line, _ in _remarks(Overview("valkey", "sessions", "Failed", todo=todo))]
-    assert told[-2:] == ["  come to a stop: the data of shard 1 is gone. Bring it back.", "  … and 4 more"]
+    assert told[-2:] == ["  fail: the data of shard 1 is gone. Bring it back.", "  … and 4 more"]
 
 
 def test_a_lost_node_is_named(api: Api, fake: FakeApi, tmp_path: Path) -> None:

@@ -6,11 +6,10 @@ from collections.abc import Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 
-from valkeyctl.cli.replication import lines_of
 from valkeyctl.dataplane.client import Credentials, Dialer
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import MAX_REPLICAS, Endpoint, Member
-from valkeyctl.dataplane.plan import PlanLine
+from valkeyctl.dataplane.plan import PlanLine, lines_of
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.plan import plan
