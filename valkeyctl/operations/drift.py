@@ -42,7 +42,7 @@ from valkeyctl.operations.pod_wait import idle_shards
 from valkeyctl.operations.preflight.immutable import ChangeRefused
 from valkeyctl.operations.primary_placement import with_roles
 from valkeyctl.operations.props import Declaration, Place, uri_of
-from valkeyctl.operations.rollout_plan import Versioned, downgrades, forecast, slots_come_last, states
+from valkeyctl.operations.rollout_plan import ObservedCluster, Versioned, downgrades, forecast, slots_come_last, states
 from valkeyctl.operations.session import Session, api_of, for_agents, open_session
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -377,7 +377,7 @@ def look(
         with suppress(ValkeyctlError):  # A failure here would also fail the refresh and `pulumi destroy`.
             drained = idle_shards(session.directory, ClusterState(spec, view), sure_after_s=0.0)
     todo = (*todo, *(PlanLine(f"{name}: stop its Pods; the shard isn't declared, and has left") for name in drained))
-    rolling = forecast(spec, view, pods)
+    rolling = forecast(ObservedCluster(spec, view), pods)
     up_to_date = isinstance(planned, Done) and not outdated and not drained
     state, keys = ClusterState(session.spec, view), weight.keys if weight else {}
     crowded_now = crowded(state, keys, {})

@@ -39,8 +39,8 @@ STUCK_POD_TIMEOUT_S: dict[str, float] = {
     "FailedCreate": 120.0,
 }
 #: Registry messages for an image that does not exist. Retrying such a pull does not help.
-NO_SUCH_IMAGE = ("not found", "manifest unknown", "does not exist", "name unknown")
-NO_SUCH_IMAGE_S = 4.0
+_IMAGE_NOT_FOUND = ("not found", "manifest unknown", "does not exist", "name unknown")
+_IMAGE_NOT_FOUND_TIMEOUT_S = 4.0
 
 
 @dataclass
@@ -58,18 +58,18 @@ class PodStartDeadline:
         for member in members:
             self._since.pop(member, None)
 
-    def judge(self, facts: Sequence[PodFacts]) -> None:
+    def check(self, pods: Sequence[PodFacts]) -> None:
         """Raise Blocked if a Pod has been stuck beyond its timeout. Ignore outdated Pods: the rollout replaces them."""
         now = time.monotonic()
         expired: list[PodFacts] = []
-        for fact in facts:
-            if not fact.stuck or fact.outdated:
+        for pod in pods:
+            if not pod.stuck or pod.outdated:
                 continue
-            since = self._since.setdefault(fact.member, now)
-            if now - since >= patience_s(fact):
-                expired.append(fact)
+            since = self._since.setdefault(pod.member, now)
+            if now - since >= stuck_timeout_s(pod):
+                expired.append(pod)
         if expired:
-            raise stuck(expired)
+            raise _stuck_error(expired)
 
     def forget(self, members: Collection[Member]) -> None:
         """Reset the timers of members whose Pods were replaced."""
@@ -77,24 +77,28 @@ class PodStartDeadline:
             self._since.pop(member, None)
 
 
-def patience_s(fact: PodFacts) -> float:
+def stuck_timeout_s(pod: PodFacts) -> float:
     """Return the number of seconds to wait for this Pod's problem to clear."""
-    timeout_s = STUCK_POD_TIMEOUT_S.get(fact.reason, 120.0)
-    if fact.reason in ("ErrImagePull", "ImagePullBackOff") and any(word in fact.message for word in NO_SUCH_IMAGE):
-        return min(timeout_s, NO_SUCH_IMAGE_S)
+    timeout_s = STUCK_POD_TIMEOUT_S.get(pod.reason, 120.0)
+    if pod.reason in ("ErrImagePull", "ImagePullBackOff") and any(word in pod.message for word in _IMAGE_NOT_FOUND):
+        return min(timeout_s, _IMAGE_NOT_FOUND_TIMEOUT_S)
     return timeout_s
 
 
-def stuck(facts: Sequence[PodFacts]) -> Blocked:
+def _stuck_error(pods: Sequence[PodFacts]) -> Blocked:
     """Return the error for Pods that cannot start, with a remedy."""
-    names = ", ".join(fact.pod for fact in facts[:4])
-    more = f" and {len(facts) - 4} more" if len(facts) > 4 else ""
-    actions = "; ".join(advice(facts)) or "see what keeps them from it"
+    names = ", ".join(pod.pod for pod in pods[:4])
+    more = f" and {len(pods) - 4} more" if len(pods) > 4 else ""
+    actions = "; ".join(advice(pods)) or "check the Pods with `kubectl describe pod`"
     remedy = f"{actions[0].upper()}{actions[1:]}."
-    if any(fact.reason not in (NO_WORKLOAD, SCALED_DOWN, NOT_SELECTED) for fact in facts):
-        remedy += " Correct it and run it again: these Pods are then replaced."
+    if any(pod.reason not in (NO_WORKLOAD, SCALED_DOWN, NOT_SELECTED) for pod in pods):
+        remedy += " Then run `pulumi up` again, which replaces these Pods."
     # Pods that only lack their selector labels are running, but discovery cannot find them.
-    summary = "Pods aren't found" if all(fact.reason == NOT_SELECTED for fact in facts) else "Pods can't start"
+    summary = (
+        "Pods do not match their StatefulSet's selector"
+        if all(pod.reason == NOT_SELECTED for pod in pods)
+        else "Pods cannot start"
+    )
     return Blocked(f"{summary}: {names}{more}", remedy=remedy)
 
 
@@ -102,7 +106,7 @@ def stuck(facts: Sequence[PodFacts]) -> Blocked:
 # Diagnosis of the Pods of unreachable members.
 
 #: Seconds for which a member must be unreachable before its Pod is checked, and the interval between checks.
-POD_LOOK_S = 2.0
+POD_CHECK_INTERVAL_S = 2.0
 
 
 @dataclass
@@ -112,12 +116,12 @@ class PodWatch:
     directory: Directory
     tell: Callable[[str], None]
     patience: PodStartDeadline = field(default_factory=PodStartDeadline)
-    _looked_at: float = 0.0
+    _checked_at: float = 0.0
 
     def look(
         self,
         missing_for_s: Iterable[float],
-        everybody: Collection[Member],
+        all_members: Collection[Member],
         awaited: Callable[[], Collection[Member]],
         leaving: Collection[Member] = (),
     ) -> bool:
@@ -127,27 +131,27 @@ class PodWatch:
 
         Args:
             missing_for_s: Seconds for which each unreachable member has been unreachable.
-            everybody: All members, including those being removed.
+            all_members: All members, including those being removed.
             awaited: Returns the members that the update is waiting for.
             leaving: The members being removed, whose StatefulSet may already be gone.
         """
         now = time.monotonic()
-        if now - self._looked_at < POD_LOOK_S or not any(for_s >= POD_LOOK_S for for_s in missing_for_s):
+        if now - self._checked_at < POD_CHECK_INTERVAL_S or not any(
+            for_s >= POD_CHECK_INTERVAL_S for for_s in missing_for_s
+        ):
             return False
-        self._looked_at = now
+        self._checked_at = now
         awaited_members = awaited()
-        all_facts = self.facts(everybody)
-        facts = [fact for fact in all_facts if fact.member in awaited_members]
-        lines = trouble(facts)
+        all_pods = self.facts(all_members)
+        pods = [pod for pod in all_pods if pod.member in awaited_members]
+        lines = trouble(pods)
         if lines:
             self.tell(f"waiting for Pods: {'; '.join(lines[:3])}{' …' if len(lines) > 3 else ''}")
         # Pods that are being removed may still free capacity, so do not time out on capacity while any exist.
-        tolerated_reasons = (
-            NO_ROOM if any(fact.member in leaving and fact.phase != "Absent" for fact in all_facts) else ()
-        )
-        checked = [fact for fact in facts if fact.reason != NO_WORKLOAD or fact.member not in leaving]
-        self.patience.judge([fact for fact in checked if fact.reason not in tolerated_reasons])
-        return any(fact.reason in NO_ROOM for fact in facts)
+        tolerated_reasons = NO_ROOM if any(pod.member in leaving and pod.phase != "Absent" for pod in all_pods) else ()
+        checked = [pod for pod in pods if pod.reason != NO_WORKLOAD or pod.member not in leaving]
+        self.patience.check([pod for pod in checked if pod.reason not in tolerated_reasons])
+        return any(pod.reason in NO_ROOM for pod in pods)
 
     def facts(self, members: Collection[Member]) -> list[PodFacts]:
         """Return the state of these members' Pods, or an empty list if the Kubernetes request fails."""
@@ -164,20 +168,20 @@ class PodWatch:
 # then appears absent while its server keeps running. Pulumi does not manage Pods, so it cannot repair this.
 
 
-def put_back_labels(api: Api, facts: Iterable[PodFacts]) -> list[CompletedStep]:
+def put_back_labels(api: Api, pods: Iterable[PodFacts]) -> list[CompletedStep]:
     """Restore missing selector labels, and return one step per patched Pod. Idempotent.
 
     A Pod that is gone, or that RBAC forbids patching, is skipped; the stuck-Pod error later gives the user the command
     to run. Raises KubeError for other failures.
     """
     steps: list[CompletedStep] = []
-    for fact in facts:
-        if fact.lacks:
-            path = path_of("v1", "pods", fact.namespace, fact.pod)
+    for pod in pods:
+        if pod.lacks:
+            path = path_of("v1", "pods", pod.namespace, pod.pod)
             with suppress(ApiForbidden, ApiNotFound):
-                api.merge(path, {"metadata": {"labels": dict(label.split("=", 1) for label in fact.lacks)}})
-                message = f"{fact.pod}: has {' '.join(fact.lacks)} again, by which its StatefulSet selects it"
-                steps.append(CompletedStep(message, frozenset({fact.member.shard})))
+                api.merge(path, {"metadata": {"labels": dict(label.split("=", 1) for label in pod.lacks)}})
+                message = f"restored selector labels of Pod {pod.pod}: {' '.join(pod.lacks)}"
+                steps.append(CompletedStep(message, frozenset({pod.member.shard})))
     return steps
 
 
@@ -198,12 +202,12 @@ def put_back_sizes(directory: Directory, members: Collection[Member]) -> list[Co
         desired = sum(1 for member in members if member.shard == shard)
         if current is not None and current < desired:
             _set_replicas(directory, name, desired)
-            message = f"{name}: asks for {so_many(desired, 'Pod')} again, as declared; it asked for {current}"
+            message = f"scaled StatefulSet {name} from {current} back to {so_many(desired, 'Pod')}"
             steps.append(_scale_step(directory, name, message))
     return steps
 
 
-def make_room(directory: Directory, k: ClusterState, *, sure_after_s: float = PATIENCE_S) -> list[CompletedStep]:
+def make_room(directory: Directory, state: ClusterState, *, sure_after_s: float = PATIENCE_S) -> list[CompletedStep]:
     """Scale the StatefulSets of drained shards to zero, and return one step for each. Idempotent.
 
     This is needed in two cases:
@@ -213,33 +217,33 @@ def make_room(directory: Directory, k: ClusterState, *, sure_after_s: float = PA
     - The StatefulSets are not in Pulumi's state because the update that created them was killed. Their Pods never
       become Ready, and would block the eviction of other Pods.
 
-    If the shards are added again, `put_back_sizes` scales them up. `sure_after_s` is as for `shards_that_left`.
+    If the shards are added again, `put_back_sizes` scales them up. `sure_after_s` is as for `drained_shards`.
     """
     steps: list[CompletedStep] = []
-    for name in idle_shards(directory, k, sure_after_s=sure_after_s):
+    for name in idle_shards(directory, state, sure_after_s=sure_after_s):
         _set_replicas(directory, name, 0)
-        steps.append(_scale_step(directory, name, f"{name}: asks for no Pod any more; the shard has left"))
+        steps.append(_scale_step(directory, name, f"scaled StatefulSet {name} to 0: its shard is drained"))
     return steps
 
 
-def idle_shards(directory: Directory, k: ClusterState, *, sure_after_s: float) -> list[str]:
+def idle_shards(directory: Directory, state: ClusterState, *, sure_after_s: float) -> list[str]:
     """Return the names of the StatefulSets of drained shards that are not yet scaled to zero."""
-    shards = shards_that_left(k, sure_after_s)
+    shards = drained_shards(state, sure_after_s)
     return [name for name, shard, current in _replica_counts(directory) if shard in shards and current != 0]
 
 
-def shards_that_left(k: ClusterState, sure_after_s: float = PATIENCE_S) -> tuple[int, ...]:
+def drained_shards(state: ClusterState, sure_after_s: float = PATIENCE_S) -> tuple[int, ...]:
     """Return the shards being removed whose nodes hold no keys and have no peers. Pure.
 
     A member also counts as drained if it has been unreachable for `sure_after_s` seconds and no node knows it, because
     its own Pod may be unschedulable. This applies only if the reachable nodes know the owner of every slot; otherwise
     the member might own some.
     """
-    drained = {member for member, node in k.released.items() if not node.keys and not node.peers}
-    if not k.free and all(k.ghost_of_id[node_id].member is not None for node_id in k.lost):
-        drained |= {m for m in k.unheard if m.shard not in k.draining and k.silent_for(m, sure_after_s)}
-    staying = {member.shard for member in k.spec.leaving if member not in drained}
-    return tuple(shard for shard in k.spec.leaving_shards if shard not in staying)
+    drained = {member for member, node in state.released.items() if not node.keys and not node.peers}
+    if not state.free and all(state.ghost_of_id[node_id].member is not None for node_id in state.lost):
+        drained |= {m for m in state.unheard if m.shard not in state.draining and state.silent_for(m, sure_after_s)}
+    staying = {member.shard for member in state.spec.leaving if member not in drained}
+    return tuple(shard for shard in state.spec.leaving_shards if shard not in staying)
 
 
 def _replica_counts(directory: Directory) -> list[tuple[str, int | None, int | None]]:

@@ -25,27 +25,27 @@ from valkeyctl.operations.session import Session
 _INFINITY = 1 << 62
 
 
-class Network:
+class FlowNetwork:
     """A flow network with non-negative integer costs. Vertices are numbered from 0, and arcs in order of creation."""
 
-    def __init__(self, points: int) -> None:
-        self._outgoing: list[list[int]] = [[] for _ in range(points)]
+    def __init__(self, vertices: int) -> None:
+        self._outgoing: list[list[int]] = [[] for _ in range(vertices)]
         # An arc and its residual arc are adjacent, so `arc ^ 1` is the other one of the pair.
         self._head: list[int] = []
         self._capacity: list[int] = []
         self._cost: list[int] = []
 
-    def draw(self, tail: int, head: int, *, room: int = 1, cost: int = 0) -> int:
-        """Add an arc from `tail` to `head` with capacity `room`, and return its index."""
+    def add_arc(self, tail: int, head: int, *, capacity: int = 1, cost: int = 0) -> int:
+        """Add an arc from `tail` to `head` with capacity `capacity`, and return its index."""
         arc = len(self._head)
-        for vertex, to, units, unit_cost in ((tail, head, room, cost), (head, tail, 0, -cost)):
+        for vertex, to, units, unit_cost in ((tail, head, capacity, cost), (head, tail, 0, -cost)):
             self._outgoing[vertex].append(len(self._head))
             self._head.append(to)
             self._capacity.append(units)
             self._cost.append(unit_cost)
         return arc
 
-    def widen(self, arc: int) -> None:
+    def increase_capacity(self, arc: int) -> None:
         """Increase an arc's capacity by one.
 
         Use this only if all costs are zero. Existing flow is not rerouted, so it might otherwise no longer be minimal.
@@ -56,7 +56,7 @@ class Network:
         """Return whether the arc has no remaining capacity."""
         return self._capacity[arc] == 0
 
-    def send(self, source: int, sink: int) -> bool:
+    def augment(self, source: int, sink: int) -> bool:
         """Send one unit along the cheapest path. If there is no path, change nothing and return False."""
         via_arc = self._shortest_paths(source)
         if via_arc[sink] < 0:
@@ -97,28 +97,28 @@ class Network:
 # The cheapest such flow needs the fewest switchovers. The result is optimal and takes polynomial time: a few tenths of
 # a second for 128 shards of six members.
 
-Spot = tuple[str, str]
+FailureDomain = tuple[str, str]
 """A failure domain as (kind, name). The kind is "zone", "node", or "member" if the member's node is unknown."""
 
 
 @dataclass(frozen=True)
-class Roles:
+class ShardRoles:
     """The current and possible primaries, as ordinals keyed by shard.
 
     Attributes:
         primaries: The current primary.
-        able: The replicas that are eligible for promotion.
-        fixed: The primary that the user pinned, regardless of the spread.
+        eligible: The replicas that are eligible for promotion.
+        pinned: The primary that the user pinned, regardless of the spread.
         prefer_zero: Whether to choose, among equally good spreads, one with the most primaries at ordinal 0.
     """
 
     primaries: Mapping[int, int]
-    able: Mapping[int, Collection[int]] = field(default_factory=dict[int, Collection[int]])
-    fixed: Mapping[int, int] = field(default_factory=dict[int, int])
+    eligible: Mapping[int, Collection[int]] = field(default_factory=dict[int, Collection[int]])
+    pinned: Mapping[int, int] = field(default_factory=dict[int, int])
     prefer_zero: bool = False
 
 
-def spread(roles: Roles, placement: Placement) -> dict[int, int]:
+def spread(roles: ShardRoles, placement: Placement) -> dict[int, int]:
     """Return the ordinal of the best primary for each shard that has a primary. Pure and deterministic.
 
     The objectives, in order of priority, are:
@@ -135,9 +135,9 @@ def spread(roles: Roles, placement: Placement) -> dict[int, int]:
     shards = sorted(roles.primaries)
     choices = [_choices(roles, placement, shard) for shard in shards]
     zero_cost = [[replace(choice, cost=0) for choice in options] for options in choices]
-    in_zone = 1 + _Board(zero_cost, in_zone=1, on_node=len(shards)).widen_zones()
-    on_node = 1 + _Board(zero_cost, in_zone=in_zone, on_node=1).widen_nodes()
-    return dict(zip(shards, _Board(choices, in_zone=in_zone, on_node=on_node).cheapest(), strict=True))
+    per_zone = 1 + _PlacementNetwork(zero_cost, per_zone=1, per_node=len(shards)).widen_zones()
+    per_node = 1 + _PlacementNetwork(zero_cost, per_zone=per_zone, per_node=1).widen_nodes()
+    return dict(zip(shards, _PlacementNetwork(choices, per_zone=per_zone, per_node=per_node).cheapest(), strict=True))
 
 
 @dataclass(frozen=True)
@@ -145,24 +145,24 @@ class _Choice:
     """A candidate for primary, with its location and its cost under objectives 3 to 5 of `spread`."""
 
     ordinal: int
-    node: Spot
-    zone: Spot
+    node: FailureDomain
+    zone: FailureDomain
     cost: int
 
 
-def _choices(roles: Roles, placement: Placement, shard: int) -> list[_Choice]:
-    current, fixed = roles.primaries[shard], roles.fixed.get(shard)
-    if fixed is not None:
-        return [_choice(roles, placement, Member(shard, fixed), current)]
-    placed = {ordinal for ordinal in roles.able.get(shard, ()) if Member(shard, ordinal) in placement.nodes}
+def _choices(roles: ShardRoles, placement: Placement, shard: int) -> list[_Choice]:
+    current, pinned = roles.primaries[shard], roles.pinned.get(shard)
+    if pinned is not None:
+        return [_choice(roles, placement, Member(shard, pinned), current)]
+    placed = {ordinal for ordinal in roles.eligible.get(shard, ()) if Member(shard, ordinal) in placement.nodes}
     return [_choice(roles, placement, Member(shard, ordinal), current) for ordinal in sorted({current, *placed})]
 
 
-def _choice(roles: Roles, placement: Placement, member: Member, now: int) -> _Choice:
+def _choice(roles: ShardRoles, placement: Placement, member: Member, current: int) -> _Choice:
     # The weights make one unit of an objective outweigh the total of all lower objectives over all shards.
     shards = len(roles.primaries)
     not_zero = int(roles.prefer_zero and member.ordinal != 0)
-    moves = int(member.ordinal != now)
+    moves = int(member.ordinal != current)
     cost = (not_zero * (shards + 1) + moves) * (shards * MAX_REPLICAS + 1) + member.ordinal
     name = placement.nodes.get(member)
     node = ("member", str(member)) if name is None else ("node", name)
@@ -170,24 +170,26 @@ def _choice(roles: Roles, placement: Placement, member: Member, now: int) -> _Ch
     return _Choice(member.ordinal, node, node if zone is None else ("zone", zone), cost)
 
 
-class _Board:
+class _PlacementNetwork:
     """The flow network of a placement, with arcs from shards to Kubernetes nodes, to zones, to the sink."""
 
-    def __init__(self, choices: Sequence[Sequence[_Choice]], *, in_zone: int, on_node: int) -> None:
-        """Build the network with a capacity of `in_zone` primaries per zone and `on_node` per Kubernetes node."""
+    def __init__(self, choices: Sequence[Sequence[_Choice]], *, per_zone: int, per_node: int) -> None:
+        """Build the network with a capacity of `per_zone` primaries per zone and `per_node` per Kubernetes node."""
         zone_of = {choice.node: choice.zone for options in choices for choice in options}
         # A node that is its own zone gets two vertices: one as a node and one as a zone.
         nodes = {node: len(choices) + index for index, node in enumerate(zone_of)}
         zones = {zone: len(choices) + len(nodes) + index for index, zone in enumerate(dict.fromkeys(zone_of.values()))}
         self._choices = choices
         self._sink = len(choices) + len(nodes) + len(zones)
-        self._network = Network(self._sink + 1)
+        self._network = FlowNetwork(self._sink + 1)
         self._choice_arcs = [
-            [(self._network.draw(shard, nodes[choice.node], cost=choice.cost), choice.ordinal) for choice in options]
+            [(self._network.add_arc(shard, nodes[choice.node], cost=choice.cost), choice.ordinal) for choice in options]
             for shard, options in enumerate(choices)
         ]
-        self._node_arcs = [self._network.draw(nodes[node], zones[zone], room=on_node) for node, zone in zone_of.items()]
-        self._zone_arcs = [self._network.draw(zone, self._sink, room=in_zone) for zone in zones.values()]
+        self._node_arcs = [
+            self._network.add_arc(nodes[node], zones[zone], capacity=per_node) for node, zone in zone_of.items()
+        ]
+        self._zone_arcs = [self._network.add_arc(zone, self._sink, capacity=per_zone) for zone in zones.values()]
 
     def widen_zones(self) -> int:
         """Increase the capacity of every zone until all shards are placed, and return the increase."""
@@ -202,13 +204,13 @@ class _Board:
         self._fill(())
         return [next(ordinal for arc, ordinal in arcs if self._network.is_full(arc)) for arcs in self._choice_arcs]
 
-    def _fill(self, narrow: Sequence[int]) -> int:
-        """Place each shard in turn, widening the `narrow` arcs whenever it does not fit. Return the total increase."""
+    def _fill(self, bottlenecks: Sequence[int]) -> int:
+        """Place each shard in turn, widening the `bottlenecks` if it does not fit. Return the total increase."""
         widened = 0
         for shard in range(len(self._choices)):
-            while not self._network.send(shard, self._sink):
-                for arc in narrow:
-                    self._network.widen(arc)
+            while not self._network.augment(shard, self._sink):
+                for arc in bottlenecks:
+                    self._network.increase_capacity(arc)
                 widened += 1
         return widened
 
@@ -216,7 +218,7 @@ class _Board:
 # ----------------------------------------------------------------------------------------------------------------------
 # Placement for a running cluster.
 
-NO_ZONES = "nodes may not be read (`get` on `nodes`), so that primaries are spread over nodes and not over zones"
+_NO_ZONES = "spreading primaries over Kubernetes nodes but not zones: RBAC does not allow `get` on `nodes`"
 
 
 def with_roles(
@@ -239,11 +241,11 @@ def with_roles(
         return session.spec
     placement = placement_of(session.api, facts)
     if not placement.may_read and declaration.spread_primaries:
-        tell(NO_ZONES)
-    return spread_roles(session.spec, view, placement, prefer_zero=declaration.prefer_ordinal_zero)
+        tell(_NO_ZONES)
+    return with_spread_primaries(session.spec, view, placement, prefer_zero=declaration.prefer_ordinal_zero)
 
 
-def spread_roles(spec: Spec, view: View, placement: Placement, *, prefer_zero: bool) -> Spec:
+def with_spread_primaries(spec: Spec, view: View, placement: Placement, *, prefer_zero: bool) -> Spec:
     """Return `spec` with a primary chosen for every shard that owns slots. Pinned primaries are kept. Pure.
 
     The spec is returned unchanged while the cluster needs any other work. The set of synchronized replicas and their
@@ -253,12 +255,12 @@ def spread_roles(spec: Spec, view: View, placement: Placement, *, prefer_zero: b
     if not isinstance(plan(state.spec, view), Done):
         return spec
     owners = [(shard, owner) for shard in decide_shards(state) if (owner := owner_of(state, shard)) is not None]
-    roles = Roles(
+    roles = ShardRoles(
         primaries={shard.index: owner.member.ordinal for shard, owner in owners},
-        able={
+        eligible={
             shard.index: [node.member.ordinal for node in shard.nodes if is_fit(node, owner)] for shard, owner in owners
         },
-        fixed=spec.primaries,
+        pinned=spec.primaries,
         prefer_zero=prefer_zero,
     )
     return replace(spec, primaries={**spec.primaries, **spread(roles, placement)})

@@ -1,18 +1,27 @@
-"""Execution of a rollout: evicts Pods, waits for their replacements and switches primaries over."""
+"""Execution of a rollout: evicts Pods, waits for their replacements and switches primaries over.
+
+`rollout_plan` chooses the steps. The loop runs under the Lease of `pulumi up`. In the meantime the agents only guard
+their own servers and fail over a lost primary.
+"""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from typing import Generic, TypeVar
 
-from valkeyctl.dataplane.cluster.plan import Plan, plan
+from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import plan_roles, upgraded_first
 from valkeyctl.dataplane.errors import Blocked, DeadlineExceeded
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Done, Round
+from valkeyctl.dataplane.plan import Done, Plan, Round, StepT
 from valkeyctl.dataplane.reconcile import SETTLE_S, Deadline
-from valkeyctl.dataplane.steps import CompletedStep, Wait
+from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
+from valkeyctl.dataplane.replication.plan import Action as GroupAction
+from valkeyctl.dataplane.replication.plan import plan as plan_group
+from valkeyctl.dataplane.steps import Action, CompletedStep, Wait
 from valkeyctl.dataplane.view import View
 from valkeyctl.kube.client import Api, Object, path_of
 from valkeyctl.kube.discovery import Directory
@@ -25,70 +34,105 @@ from valkeyctl.operations.props import Place
 from valkeyctl.operations.rollout_plan import (
     Await,
     Finished,
-    MoveRoles,
-    Next,
+    ObservedCluster,
+    ObservedGroup,
+    ObservedInstance,
     Refuse,
     Replace,
+    RolloutStep,
+    SwitchPrimaries,
     Terms,
-    plan_roll,
+    plan_rollout,
+    serving_primary,
     states,
 )
 from valkeyctl.operations.session import Session
+from valkeyctl.operations.switchover import FailoverMode, SwitchoverContext
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Evictions that a PodDisruptionBudget refuses. Each plan makes one attempt, and then the rollout plans again.
+# Eviction of server and Sentinel Pods. Each plan makes one attempt, and then the rollout plans again.
 
-EVICT_S = 120.0
+EVICTION_TIMEOUT_S = 120.0
 """Seconds for which a PodDisruptionBudget may refuse an eviction while all members are healthy."""
-ASKED_EVERY_S = 0.1
+EVICTION_RETRY_S = 0.1
 """Minimum seconds between attempts to evict the same Pod."""
-ANEW_AFTER_S = 5.0
+_REFUSAL_RESET_S = 5.0
 """Seconds between two refusals after which the timer restarts: other work ran in between, and may have caused them."""
 
 
+@dataclass(frozen=True)
+class EvictionRefusal:
+    """A refused eviction: the progress line, and the seconds for which this Pod's eviction has been refused."""
+
+    message: str
+    duration_s: float
+
+
 @dataclass
-class EvictionRefusals:
-    """The times of the first and last refused eviction of each Pod in one update. `where` is the instance name."""
+class Evictor:
+    """The remover of Pods, which times refused evictions. `where` names the instance or Sentinel set in errors."""
 
+    api: Api
+    namespace: str
     where: str
-    _first_and_last: dict[str, tuple[float, float]] = field(default_factory=dict[str, tuple[float, float]])
+    _first_and_last_refusal: dict[str, tuple[float, float]] = field(default_factory=dict[str, tuple[float, float]])
 
-    def is_recent(self, fact: PodFacts) -> bool:
+    def is_backing_off(self, pod: PodFacts) -> bool:
         """Return whether this Pod's eviction was refused too recently to retry."""
-        return fact.uid in self._first_and_last and time.monotonic() - self._first_and_last[fact.uid][1] < ASKED_EVERY_S
+        times = self._first_and_last_refusal.get(pod.uid)
+        return times is not None and time.monotonic() - times[1] < EVICTION_RETRY_S
 
-    def note(self, fact: PodFacts, refusal: str, *, deadline: float) -> float:
-        """Record a refusal, and return the number of seconds for which this Pod's eviction has been refused.
+    def remove(
+        self, pod: PodFacts, step: Replace, *, deadline: float, may_bypass: Callable[[str], bool] = lambda _: False
+    ) -> EvictionRefusal | None:
+        """Evict one Pod of `step`, or delete it if it runs no server. Return None if it was removed.
 
-        Raises Blocked after `EVICT_S` seconds, or at `deadline` (monotonic time) if that is earlier.
+        `may_bypass` receives the API server's reason for a refusal, and returns whether to delete the Pod anyway.
+        Raises KubeError, or Blocked after `EVICTION_TIMEOUT_S` seconds of refusals or at `deadline` (monotonic time).
         """
+        if not step.not_running:
+            reason = evict(self.api, self.namespace, pod.pod, uid=pod.uid)
+            if not reason:
+                return None
+            if not may_bypass(reason):
+                return self._record_refusal(pod, reason, deadline)
+        delete_now(self.api, self.namespace, pod.pod, uid=pod.uid)
+        return None
+
+    def _record_refusal(self, pod: PodFacts, reason: str, deadline: float) -> EvictionRefusal:
         now = time.monotonic()
-        first, last = self._first_and_last.get(fact.uid, (now, now))
-        if now - last >= ANEW_AFTER_S:
+        first, last = self._first_and_last_refusal.get(pod.uid, (now, now))
+        if now - last >= _REFUSAL_RESET_S:
             first = now
-        self._first_and_last[fact.uid] = first, now
-        until = min(first + EVICT_S, deadline)
+        self._first_and_last_refusal[pod.uid] = first, now
+        until = min(first + EVICTION_TIMEOUT_S, deadline)
         if now >= until:
             raise Blocked(
-                f"{fact.pod} couldn't be evicted for {max(0.0, until - first):.0f} s: {refusal}",
+                f"eviction of Pod {pod.pod} was refused for {max(0.0, until - first):.0f} s",
                 where=self.where,
-                remedy="See which Pods aren't Ready, and why (kubectl get pods, describe pdb), and run it again.",
+                cause=reason,
+                remedy="Fix the Pods that are not Ready (`kubectl get pods`, `kubectl describe pdb`), and run "
+                "`pulumi up` again.",
             )
-        return now - first
+        return EvictionRefusal(f"waiting to evict Pod {pod.pod}: {reason}", now - first)
+
+
+def describe_replacement(pod: PodFacts, step: Replace) -> str:
+    """Return the log line for a Pod that `step` has removed."""
+    detail = f" that was not running ({pod.reason or pod.phase})" if step.not_running else ""
+    return f"{pod.member}: replaced Pod{detail}"
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Replacement of outdated Pods, for all topologies. The planners choose the order.
+# Tracking and replacement of an instance's outdated Pods.
 
-OBSERVED_S = 30.0
+CONTROLLER_TIMEOUT_S = 30.0
 """Seconds to wait for the StatefulSet controller to observe the latest generation."""
-TOLD_AFTER_S = 3.0
+REPORT_REFUSAL_AFTER_S = 3.0
 """Seconds before a refused eviction is reported. Short refusals are normal, because readiness lags replica sync."""
-MAY_GO = "a disruption budget lets its Pod go"
-"""The wait reason after a refused eviction."""
-FACTS_S = 1.0
+_POD_CACHE_S = 1.0
 """Maximum age in seconds of the cached Pod state during reconciliation."""
-_REPLACE_POLL_S = 0.1
+_POLL_S = 0.1
 
 
 @dataclass(frozen=True)
@@ -115,7 +159,8 @@ class RolloutContext:
 class PodReplacer:
     """The tracker and replacer of one instance's outdated Pods during one update.
 
-    `members` are the desired members. `leaving` are members that still exist but are no longer desired.
+    `members` are the desired members. `leaving` are members that still exist but are no longer desired. `pods` is the
+    cached state of the desired members' Pods.
     """
 
     api: Api
@@ -123,68 +168,73 @@ class PodReplacer:
     directory: Directory
     members: Sequence[Member]
     leaving: Sequence[Member]
-    hands: RolloutContext
-    facts: Sequence[PodFacts] = ()
-    looked_at: float = field(default=float("-inf"))
-    _settings_at: str = ""
+    context: RolloutContext
+    pods: Sequence[PodFacts] = ()
+    _refreshed_at: float = field(default=float("-inf"))
+    _config_changed_at: str = ""
     _total: int = 0
-    _refusals: EvictionRefusals = field(init=False)
+    _evictor: Evictor = field(init=False)
 
     def __post_init__(self) -> None:
-        self._refusals = EvictionRefusals(self.place.instance)
+        self._evictor = Evictor(self.api, self.place.namespace, self.place.instance)
 
     @property
     def outdated(self) -> list[PodFacts]:
-        """Return the Pods last seen with an old template, or crash-looping on old settings (see `fails_by`)."""
-        return [fact for fact in self.facts if fact.outdated]
+        """Return the Pods last seen with an old template, or crash-looping on an old configuration."""
+        return [pod for pod in self.pods if pod.outdated]
 
     @property
     def progress(self) -> str:
         """Return a prefix for progress lines that counts the replaced Pods, or "" if there is no rollout."""
-        return f"{self._total - len(self.outdated)} of {self._total} Pods are new; " if self._total else ""
+        return f"{self._total - len(self.outdated)} of {self._total} Pods updated; " if self._total else ""
 
-    def look(self, *, if_older_than_s: float = 0.0) -> None:
+    def refresh(self, *, if_older_than_s: float = 0.0) -> None:
         """Refresh the cached state of the members' Pods if it is at least `if_older_than_s` seconds old."""
-        if time.monotonic() - self.looked_at < if_older_than_s:
+        if time.monotonic() - self._refreshed_at < if_older_than_s:
             return
-        facts = pod_facts(self.directory, self.members)
-        self.facts = [replace(fact, outdated=True) if fails_by(fact, self._settings_at) else fact for fact in facts]
-        self.looked_at = time.monotonic()
+        self.pods = [
+            replace(pod, outdated=True) if _crashes_on_old_config(pod, self._config_changed_at) else pod
+            for pod in pod_facts(self.directory, self.members)
+        ]
+        self._refreshed_at = time.monotonic()
         self._total = max(self._total, len(self.outdated))
 
-    def follow(self, *, missing: bool) -> None:
-        """Refresh the Pod state every `FACTS_S` seconds while a Pod is outdated or a member is `missing`.
+    def poll(self, *, members_missing: bool) -> None:
+        """Refresh the Pod state every `_POD_CACHE_S` seconds while a Pod is outdated or a member is missing.
 
         Polling is needed because a Pod that fails on old settings reports CrashLoopBackOff only between restarts.
         """
-        if missing or self.outdated:
-            self.look(if_older_than_s=FACTS_S)
+        if members_missing or self.outdated:
+            self.refresh(if_older_than_s=_POD_CACHE_S)
 
-    def await_controllers(self) -> None:
+    def wait_for_controller(self) -> None:
         """Wait until the StatefulSet controller has observed the latest templates, then read the Pods.
 
-        Outdated Pods cannot be identified before that. Raises Blocked after `OBSERVED_S` seconds or at the deadline.
+        Outdated Pods cannot be identified before that. Raises Blocked after `CONTROLLER_TIMEOUT_S` seconds or at the
+        deadline.
         """
-        until = min(time.monotonic() + OBSERVED_S, self.hands.deadline.at)
-        while unseen := [name_of(workload) for workload in self.directory.workloads() if not is_observed(workload)]:
-            self.hands.may_go_on()
+        until = min(time.monotonic() + CONTROLLER_TIMEOUT_S, self.context.deadline.at)
+        while names := [str(item["metadata"]["name"]) for item in self.directory.workloads() if not is_observed(item)]:
+            self.context.may_go_on()
             if time.monotonic() >= until:
                 raise Blocked(
-                    f"the StatefulSet controller hasn't taken notice of {', '.join(unseen[:4])} for {OBSERVED_S:.0f} s",
+                    f"the StatefulSet controller did not observe {', '.join(names[:4])} within "
+                    f"{CONTROLLER_TIMEOUT_S:.0f} s",
                     where=self.place.instance,
-                    remedy="See whether the cluster's kube-controller-manager runs.",
+                    cause="status.observedGeneration is behind metadata.generation",
+                    remedy="Check that kube-controller-manager is running.",
                 )
-            time.sleep(_REPLACE_POLL_S)
+            time.sleep(_POLL_S)
         path = path_of("v1", "configmaps", self.place.namespace, config_name(self.place.instance))
-        self._settings_at = changed_at(self.api.find(path) or {})
-        self.look()
+        self._config_changed_at = _last_changed_at(self.api.find(path) or {})
+        self.refresh()
 
-    def late(self, why: str) -> DeadlineExceeded:
-        """Return the error for a rollout that ran out of time. `why` is what it was waiting for, or ""."""
+    def timeout_error(self, cause: str) -> DeadlineExceeded:
+        """Return the error for a rollout that ran out of time. `cause` is what it was waiting for, or ""."""
         return DeadlineExceeded(
-            f"not all Pods were replaced in time: {len(self.outdated)} of {self._total} are left"
-            f"{f': {why}' if why else ''}",
+            f"the rollout timed out with {len(self.outdated)} of {self._total} Pods still outdated",
             where=self.place.instance,
+            cause=cause,
             remedy=MORE_TIME,
         )
 
@@ -194,48 +244,43 @@ class PodReplacer:
         Stops at the first refused eviction without retrying, because the step may no longer be safe by then. Raises
         Blocked if a PodDisruptionBudget has refused for too long, or KubeError.
         """
-        facts = {fact.member: fact for fact in self.facts}
+        pods = {pod.member: pod for pod in self.pods}
         removed: list[Member] = []
         for member in step.members:
-            self.hands.may_go_on()
-            fact = facts[member]
-            if step.idle:
-                delete_now(self.api, self.place.namespace, fact.pod, uid=fact.uid)
-            elif not self._evict(fact, ours=bool(removed)):
+            self.context.may_go_on()
+            pod = pods[member]
+            if not self._remove(pod, step, is_first=not removed):
                 break
             removed.append(member)
-            if step.loses:
-                self.hands.warn(f"{fact.pod}: the data goes with the Pod, as `allowDataLoss` permits")
-            detail = f", which couldn't start ({fact.reason or fact.phase})" if step.idle else ""
-            self.hands.did(CompletedStep(f"{member}: replace its Pod{detail}", frozenset({member.shard})))
+            if step.loses_data:
+                self.context.warn(f"DATA LOSS: Pod {pod.pod} had the only copy of its data; `allowDataLoss` is set")
+            self.context.did(CompletedStep(describe_replacement(pod, step), frozenset({member.shard})))
         if removed:
-            self.hands.replaced(removed)
-            # Invalidate the cached Pod state.
-            self.looked_at = float("-inf")
+            self.context.replaced(removed)
+            self._refreshed_at = float("-inf")
         return bool(removed)
 
-    def _evict(self, fact: PodFacts, *, ours: bool) -> bool:
-        """Try to evict a Pod, and return whether it was removed. `ours` is whether this step already removed a Pod.
+    def _remove(self, pod: PodFacts, step: Replace, *, is_first: bool) -> bool:
+        """Try to remove a Pod, and return whether it was removed. `is_first` is false if `step` already removed one.
 
         The instance's own PodDisruptionBudget allows one disruption at a time. It is bypassed by deleting the Pod if
         the step covers several shards, as the user allowed, or if a departing Pod is not Ready and may never be. This
         is safe because the planner has already checked everything that this budget protects.
         """
-        if self._refusals.is_recent(fact):
+
+        def may_bypass(reason: str) -> bool:
+            by_own_pdb = f"disruption budget {self.place.instance} needs" in reason
+            return by_own_pdb and (not is_first or self._has_unready_departing_pod())
+
+        if not step.not_running and self._evictor.is_backing_off(pod):
             return False
-        refusal = evict(self.api, self.place.namespace, fact.pod, uid=fact.uid)
-        if not refusal:
-            return True
-        by_own_pdb = f"disruption budget {self.place.instance} needs" in refusal
-        if by_own_pdb and (ours or self._has_unready_departing_pod()):
-            delete_now(self.api, self.place.namespace, fact.pod, uid=fact.uid)
-            return True
-        if self._refusals.note(fact, refusal, deadline=self.hands.deadline.at) >= TOLD_AFTER_S:
-            self.hands.tell(f"{self.progress}{fact.pod} may not be evicted yet: {refusal}")
-        return False
+        refusal = self._evictor.remove(pod, step, deadline=self.context.deadline.at, may_bypass=may_bypass)
+        if refusal is not None and refusal.duration_s >= REPORT_REFUSAL_AFTER_S:
+            self.context.tell(f"{self.progress}{refusal.message}")
+        return refusal is None
 
     def _has_unready_departing_pod(self) -> bool:
-        return bool(self.leaving) and any(not fact.ready for fact in pod_facts(self.directory, self.leaving))
+        return bool(self.leaving) and any(not pod.ready for pod in pod_facts(self.directory, self.leaving))
 
 
 def is_observed(workload: Object) -> bool:
@@ -245,84 +290,175 @@ def is_observed(workload: Object) -> bool:
     return generation is None or int(observed or 0) >= int(generation)
 
 
-def changed_at(item: Object) -> str:
-    """Return the latest timestamp in an object's `managedFields`, or "" if there is none. Pure."""
+def _last_changed_at(item: Object) -> str:
+    """Return the latest timestamp in an object's `managedFields`, or "" if there is none."""
     fields = (item.get("metadata") or {}).get("managedFields") or []
     return max((str(entry.get("time") or "") for entry in fields), default="")
 
 
-def fails_by(fact: PodFacts, settings_at: str) -> bool:
-    """Return whether a Pod's server is crash-looping and the settings changed (at `settings_at`) after its creation.
+def _crashes_on_old_config(pod: PodFacts, config_changed_at: str) -> bool:
+    """Return whether a Pod's server is crash-looping and the configuration changed after the Pod was created.
 
     A Pod keeps its initial settings until a running server has accepted new ones. Live settings are not part of the Pod
     template, so correcting them would not otherwise replace the Pod.
     """
-    crashes = fact.reason == "CrashLoopBackOff" and fact.container == SERVER_CONTAINER and not fact.server_runs
-    return crashes and fact.made_at < settings_at
-
-
-def name_of(workload: Object) -> str:
-    """Return the name of a StatefulSet."""
-    return str(workload["metadata"]["name"])
+    crashes = pod.reason == "CrashLoopBackOff" and pod.container == SERVER_CONTAINER and not pod.server_runs
+    return crashes and pod.made_at < config_changed_at
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Switchovers during a cluster rollout.
+# The rollout loop: reconcile, plan one step, then evict Pods or switch primaries over.
+
+SpecT = TypeVar("SpecT")
+ViewT = TypeVar("ViewT", View, ReplicationView)
 
 
-@dataclass
-class MovingRoles:
-    """A planner that performs only switchovers. Use one instance per reconcile loop.
+class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
+    """The rolling update of an instance. Subclasses connect it to a topology's reconcile loop and switchover."""
 
-    It also returns Done if the switchovers are only waiting while the cluster needs another repair. The rollout then
-    reconciles the cluster and picks the candidates again. Otherwise it could wait forever for a Pod that restarted
-    empty and that nothing attaches as a replica. It gives up only after `SETTLE_S` seconds, because every switchover
-    passes through brief idle states and the next switchover should follow immediately.
+    def __init__(self, replacer: PodReplacer, options: Terms) -> None:
+        self._replacer = replacer
+        self._options = options
+
+    def decide(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
+        """Return the reconcile plan, or Done to return control to the rollout as soon as a Pod can be replaced."""
+        self._replacer.poll(members_missing=bool(view.missing))
+        planned = self._plan(spec, view)
+        if isinstance(planned, Done) or not self._replacer.outdated:
+            return planned
+        return Done() if isinstance(self._next_step(spec, view), Replace) else planned
+
+    def _replace_outdated_pods(self) -> ViewT:
+        """Reconcile and execute rollout steps until no Pod is outdated. Return the final observed state."""
+        replacer = self._replacer
+        while True:
+            replacer.context.may_go_on()
+            view = self._reconcile(self.decide)
+            if not replacer.outdated:
+                return view
+            replacer.refresh()
+            spec = self._current_spec()
+            step = self._next_step(spec, view)
+            if isinstance(step, Finished) and isinstance(self._plan(spec, view), Done):
+                return view
+            self._execute(step, view)
+            if time.monotonic() >= replacer.context.deadline.at:
+                raise replacer.timeout_error(step.reason if isinstance(step, Await) else "")
+
+    def _next_step(self, spec: SpecT, view: ViewT) -> RolloutStep:
+        return plan_rollout(self._observed(spec, view), states(self._replacer.pods), self._options)
+
+    def _execute(self, step: RolloutStep, view: ViewT) -> None:
+        match step:
+            case Replace():
+                if not self._replacer.replace(step):
+                    self._reconcile(self._retry_eviction)
+            case SwitchPrimaries():
+                self._switch_over(step.primaries, view)
+            case Refuse():
+                raise Blocked(step.what, where=self._replacer.place.instance, cause=step.cause, remedy=step.remedy)
+            case Await() | Finished():
+                time.sleep(_POLL_S)
+
+    def _retry_eviction(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
+        """Retry a refused eviction for as long as the planner still calls for a replacement.
+
+        Returns Done when a Pod is removed or when another step takes priority. Replanning on every attempt matters:
+        another member may have failed or restarted empty, which leaves this Pod with the only copy.
+        """
+        self._replacer.refresh(if_older_than_s=EVICTION_RETRY_S)
+        step = self._next_step(spec, view)
+        if not isinstance(step, Replace) or self._replacer.replace(step):
+            return Done()
+        return Round((), (Wait(step.members[0], "the PodDisruptionBudget allows its eviction"),))
+
+    @abstractmethod
+    def _current_spec(self) -> SpecT:
+        """Return the spec to reconcile to. It names no desired primary: primaries are placed after the rollout."""
+
+    @abstractmethod
+    def _reconcile(self, planner: Callable[[SpecT, ViewT], Plan[StepT]]) -> ViewT:
+        """Run the reconcile loop until `planner` returns Done, and return the last observation."""
+
+    @abstractmethod
+    def _plan(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
+        """Return the reconcile plan."""
+
+    @abstractmethod
+    def _observed(self, spec: SpecT, view: ViewT) -> ObservedInstance:
+        """Return the rollout planner's input, with the desired primaries as the preferred switchover targets."""
+
+    @abstractmethod
+    def _switch_over(self, primaries: Mapping[int, int], view: ViewT) -> None:
+        """Switch each shard in `primaries` over to the member with the given ordinal."""
+
+
+class GroupRollout(Rollout[ReplicationSpec, ReplicationView, GroupAction]):
+    """The rolling update of a replication group.
+
+    `wish` is the ordinal of the preferred switchover target. The caller sets it before `run`.
     """
 
-    _stuck_since: float | None = None
+    def __init__(
+        self,
+        spec: ReplicationSpec,
+        options: Terms,
+        replacer: PodReplacer,
+        mode: FailoverMode,
+        context: SwitchoverContext,
+    ) -> None:
+        super().__init__(replacer, options)
+        self.wish: int | None = None
+        self._spec = spec
+        self._mode = mode
+        self._context = context
 
-    def __call__(self, spec: Spec, view: View) -> Plan:
-        """Return the plan of `plan_roles`, or Done if it has stalled."""
-        planned = plan_roles(spec, view)
-        if not _only_waits(planned) or isinstance(plan(replace(spec, primaries={}, slots_stay=True), view), Done):
-            self._stuck_since = None
-            return planned
-        now = time.monotonic()
-        self._stuck_since = self._stuck_since or now
-        return Done() if now - self._stuck_since >= SETTLE_S else planned
+    def run(self) -> ReplicationView:
+        """Reconcile the servers, replace all outdated Pods, and return the final observed state.
+
+        The primary moves only as the rollout needs; the caller places it afterward. Idempotent and resumable. Raises
+        Blocked, DeadlineExceeded, KubeError, or the errors of `may_go_on`.
+        """
+        self._replacer.wait_for_controller()
+        return self._replace_outdated_pods()
+
+    def _current_spec(self) -> ReplicationSpec:
+        return self._mode.informed(self._spec)
+
+    def _reconcile(self, planner: Callable[[ReplicationSpec, ReplicationView], Plan[GroupAction]]) -> ReplicationView:
+        return self._context.converge(planner)
+
+    def _plan(self, spec: ReplicationSpec, view: ReplicationView) -> Plan[GroupAction]:
+        return plan_group(spec, view)
+
+    def _observed(self, spec: ReplicationSpec, view: ReplicationView) -> ObservedInstance:
+        return ObservedGroup(replace(spec, primary=self.wish), view)
+
+    def _switch_over(self, primaries: Mapping[int, int], view: ReplicationView) -> None:
+        if (primary := serving_primary(self._current_spec(), view)) is not None:
+            self._mode.hand_over(Member(0, primaries[0]), primary, self._context)
 
 
-def _only_waits(what: Plan) -> bool:
-    return isinstance(what, Round) and not what.actions
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The cluster rollout loop: reconcile, call `plan_roll`, then evict Pods or switch primaries over.
-#
-# The loop runs under the Lease of `pulumi up`, so the agents only guard their own servers in the meantime.
-
-Decide = Callable[[Spec, View], Plan]
-Converge = Callable[[Spec, Decide, float], View]
+Decide = Callable[[Spec, View], Plan[Action]]
+ReconcileCluster = Callable[[Spec, Decide, float], View]
 """A function that reconciles the cluster to a Spec with the given planner, within a timeout in seconds."""
 
-HANDOVER_S, ONE_MORE_S = 60.0, 6.0
-"""Seconds allowed for one switchover, and extra seconds for each further one, which the servers may have to retry."""
-PLACINGS = 3
+SWITCHOVER_TIMEOUT_S = 60.0
+"""Seconds allowed for one `CLUSTER FAILOVER`, including the wait for an eligible replica."""
+EXTRA_SWITCHOVER_S = 6.0
+"""Additional seconds for each further shard. Switchovers run sequentially, and the servers may have to retry one."""
+_PLACEMENT_ATTEMPTS = 3
 """Maximum rounds of primary placement in one update, in case Pods are rescheduled in between."""
-_PAUSE_S = 0.1
 
 
-@dataclass
-class Rollout:
-    """The rolling update of a cluster. If no Pod is outdated, it only reconciles and places the primaries."""
+class ClusterRollout(Rollout[Spec, View, Action]):
+    """The rolling update of a cluster, followed by the placement of its primaries."""
 
-    session: Session
-    terms: Terms
-    pods: PodReplacer
-    converge: Converge
-    _why: str = ""
-    _slots_wait: bool = False
+    def __init__(self, session: Session, options: Terms, replacer: PodReplacer, reconcile: ReconcileCluster) -> None:
+        super().__init__(replacer, options)
+        self._session = session
+        self._reconcile_to = reconcile
+        self._migration_postponed = False
 
     def run(self, *, slots_wait: bool = False) -> View:
         """Reconcile the cluster, replace all outdated Pods, and return the final observed state.
@@ -330,86 +466,71 @@ class Rollout:
         Idempotent and resumable. `slots_wait` postpones slot migration until the Pods are replaced, for slots that need
         the larger memory of the new Pods. Raises Blocked, DeadlineExceeded, KubeError, or the errors of `may_go_on`.
         """
-        self.pods.await_controllers()
-        if slots_wait and self.pods.outdated:
-            self._slots_wait = True
-            self._roll(replace(self.session.spec, slots_stay=True))
-            self._slots_wait = False
-        return self._place_primaries(self._roll(self.session.spec))
+        self._replacer.wait_for_controller()
+        if slots_wait and self._replacer.outdated:
+            self._migration_postponed = True
+            self._replace_outdated_pods()
+            self._migration_postponed = False
+        return self._place_primaries(self._replace_outdated_pods())
 
     @property
     def has_more_to_do(self) -> bool:
         """Return whether Pod replacements or postponed slot migrations remain."""
-        return self._slots_wait or bool(self.pods.outdated)
+        return self._migration_postponed or bool(self._replacer.outdated)
 
-    def _roll(self, spec: Spec) -> View:
-        # Ignore the desired primaries for now: the rollout moves primaries as needed, and they are placed afterward.
-        rollout_spec = replace(spec, primaries={})
-        while True:
-            self.pods.hands.may_go_on()
-            view = self._converge(rollout_spec, self.decide)
-            if not self.pods.outdated:
-                return view
-            self.pods.look()
-            step = plan_roll(spec, view, states(self.pods.facts), self.terms)
-            if isinstance(step, Finished) and isinstance(plan(rollout_spec, view), Done):
-                return view
-            self._execute(step, rollout_spec)
-            if time.monotonic() >= self.pods.hands.deadline.at:
-                raise self.pods.late(self._why)
+    def _current_spec(self) -> Spec:
+        return replace(self._session.spec, primaries={}, slots_stay=self._migration_postponed)
 
-    def decide(self, spec: Spec, view: View) -> Plan:
-        """Return the reconcile plan, or Done to hand control back to the rollout as soon as a Pod can be replaced."""
-        self.pods.follow(missing=bool(view.missing))
-        if not self.pods.outdated:
-            return plan(spec, view)
-        planned = plan(upgraded_first(spec, view, outdated=bool(self.pods.outdated)), view)
-        if isinstance(planned, Done):
-            return planned
-        return Done() if isinstance(plan_roll(spec, view, states(self.pods.facts), self.terms), Replace) else planned
+    def _reconcile(self, planner: Decide) -> View:
+        return self._reconcile_to(self._current_spec(), planner, float("inf"))
 
-    def _retry_eviction(self, spec: Spec, view: View) -> Plan:
-        """Retry a refused eviction for as long as the planner still calls for a replacement.
+    def _plan(self, spec: Spec, view: View) -> Plan[Action]:
+        return plan(upgraded_first(spec, view, outdated=bool(self._replacer.outdated)), view)
 
-        Returns Done when a Pod is removed or when another step takes priority. Replanning on every attempt matters:
-        another member may have failed or restarted empty, which leaves this Pod with the only copy.
-        """
-        self.pods.look(if_older_than_s=ASKED_EVERY_S)
-        step = plan_roll(spec, view, states(self.pods.facts), self.terms)
-        if not isinstance(step, Replace) or self.pods.replace(step):
-            return Done()
-        return Round((), (Wait(step.members[0], MAY_GO),))
+    def _observed(self, spec: Spec, view: View) -> ObservedInstance:
+        return ObservedCluster(replace(spec, primaries=self._session.spec.primaries), view)
+
+    def _switch_over(self, primaries: Mapping[int, int], view: View) -> None:  # noqa: ARG002 - observes again
+        timeout_s = SWITCHOVER_TIMEOUT_S + (len(primaries) - 1) * EXTRA_SWITCHOVER_S
+        self._reconcile_to(replace(self._current_spec(), primaries=dict(primaries)), _SwitchoverPlanner(), timeout_s)
 
     def _place_primaries(self, view: View) -> View:
         """Switch primaries over to their final members, based on where the Pods run after the rollout.
 
-        Repeats up to `PLACINGS` times, because a Pod may be rescheduled in the meantime. Any remaining imbalance is
-        left to the next update.
+        Repeats up to `_PLACEMENT_ATTEMPTS` times, because a Pod may be rescheduled in the meantime. Any remaining
+        imbalance is left to the next update.
         """
-        first = not self.session.spec.formed
-        for _ in range(PLACINGS):
-            if self.session.declaration.spread_primaries or first:
-                self.pods.look()
-            spec = with_roles(self.session, view, self.pods.facts, self.pods.hands.tell, first=first)
+        session, replacer = self._session, self._replacer
+        is_new = not session.spec.formed
+        for _ in range(_PLACEMENT_ATTEMPTS):
+            if session.declaration.spread_primaries or is_new:
+                replacer.refresh()
+            spec = with_roles(session, view, replacer.pods, replacer.context.tell, first=is_new)
             if isinstance(plan(spec, view), Done):
                 break
-            view = self._converge(spec, plan)
+            view = self._reconcile_to(spec, plan, float("inf"))
         return view
 
-    def _converge(self, spec: Spec, decide: Decide, at_most_s: float = float("inf")) -> View:
-        return self.converge(spec, decide, at_most_s)
 
-    def _execute(self, step: Next, rolled: Spec) -> None:
-        self._why = step.why if isinstance(step, Await) else ""
-        match step:
-            case Replace():
-                if not self.pods.replace(step):
-                    self._converge(rolled, self._retry_eviction)
-            case MoveRoles(primaries=primaries):
-                # The switchovers run sequentially.
-                within_s = HANDOVER_S + (len(primaries) - 1) * ONE_MORE_S
-                self._converge(replace(rolled, primaries=dict(primaries)), MovingRoles(), within_s)
-            case Refuse(reason=reason, remedy=remedy):
-                raise Blocked(reason, where=self.session.place.instance, remedy=remedy)
-            case Await() | Finished():
-                time.sleep(_PAUSE_S)
+@dataclass
+class _SwitchoverPlanner:
+    """A cluster planner that performs only switchovers. Use one instance per reconcile loop.
+
+    It also returns Done if the switchovers are only waiting while the cluster needs another repair. The rollout then
+    reconciles the cluster and picks the candidates again. Otherwise it could wait forever for a Pod that restarted
+    empty and that nothing attaches as a replica. It gives up only after `SETTLE_S` seconds, because every switchover
+    passes through brief idle states and the next switchover should follow immediately.
+    """
+
+    _stalled_since: float | None = None
+
+    def __call__(self, spec: Spec, view: View) -> Plan[Action]:
+        """Return the plan of `plan_roles`, or Done if it has stalled."""
+        planned = plan_roles(spec, view)
+        only_waits = isinstance(planned, Round) and not planned.actions
+        if not only_waits or isinstance(plan(replace(spec, primaries={}, slots_stay=True), view), Done):
+            self._stalled_since = None
+            return planned
+        now = time.monotonic()
+        self._stalled_since = self._stalled_since or now
+        return Done() if now - self._stalled_since >= SETTLE_S else planned

@@ -1,37 +1,36 @@
-"""The rollout planner: the order of Pod replacements and switchovers, and the downgrade check. Pure."""
+"""The rollout planner: the order of Pod replacements and switchovers, and its preview. Pure.
+
+A rollout moves Pods to the latest template without interrupting service (ADR 17). It first replaces Pods that run no
+server. Then, for each shard, it replaces the replicas one by one, waiting for each to synchronize, switches the primary
+over, and replaces the former primary. A replication group is a single shard with index 0. Every step is planned from
+freshly observed state, so a rollout can be interrupted at any point.
+
+`plan_rollout` and `_next_step` define the order. Sentinels have their own planner in `sentinel_rollout`.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Protocol, TypeVar
 
 from valkeyctl.dataplane.candidates import Candidate, switchover_target
-from valkeyctl.dataplane.cluster.plan import Plan, plan
+from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.replicas import can_hand_over, owner_of
 from valkeyctl.dataplane.cluster.rollout import upgraded_first
-from valkeyctl.dataplane.cluster.shards import Shard, decide_shards, owns_nothing
+from valkeyctl.dataplane.cluster.shards import decide_shards, owns_nothing
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.info import line_of, numbers_of
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Blocked, Done, Round
-from valkeyctl.dataplane.steps import Switchover
+from valkeyctl.dataplane.plan import Blocked, Done, Plan, Planned, StepT
+from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
+from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
+from valkeyctl.dataplane.replication.plan import plan as plan_group
 from valkeyctl.dataplane.view import NodeView, Role, View
 from valkeyctl.kube.pods import PodFacts
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Planner inputs and steps, for all topologies.
-
-
-@dataclass(frozen=True)
-class PodState:
-    """The state of a member's Pod. `runs` is whether the server process is running, even if it does not respond."""
-
-    member: Member
-    exists: bool = True
-    outdated: bool = False
-    runs: bool = True
-    terminating: bool = False
+# Rollout steps.
 
 
 @dataclass(frozen=True)
@@ -44,71 +43,256 @@ class Replace:
     """A step that replaces these Pods at the same time.
 
     Attributes:
-        idle: The Pods run no server, so they are deleted regardless of any PodDisruptionBudget.
-        loses: The Pods hold the only copy of their shards' data, which is lost.
+        not_running: The Pods run no server, so they are deleted regardless of any PodDisruptionBudget.
+        loses_data: The Pods hold the only copy of their shards' data, which is lost.
     """
 
     members: tuple[Member, ...]
-    idle: bool = False
-    loses: bool = False
+    not_running: bool = False
+    loses_data: bool = False
+
+
+@dataclass(frozen=True)
+class SwitchPrimaries:
+    """A step that switches primaries over before their replacement. `primaries` maps shard to the new ordinal."""
+
+    primaries: Mapping[int, int]
 
 
 @dataclass(frozen=True)
 class Await:
-    """A step that waits because no Pod can be replaced safely yet. `why` is shown to the user."""
+    """A step that waits because no Pod can be replaced safely yet. `reason` is shown to the user."""
 
-    why: str
+    reason: str
 
 
 @dataclass(frozen=True)
 class Refuse:
-    """A step that stops the rollout until the user intervenes."""
+    """A step that stops the rollout until the user intervenes. The fields are those of the resulting error."""
 
-    reason: str
+    what: str
+    cause: str
     remedy: str
 
 
-def states(facts: Sequence[PodFacts], *, revision: str = "") -> Mapping[Member, PodState]:
+RolloutStep = Finished | Replace | SwitchPrimaries | Await | Refuse
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Planner inputs.
+
+
+@dataclass(frozen=True)
+class Terms:
+    """The options of a rollout. `version` is the desired (major, minor) version, or None if it is unknown."""
+
+    parallel_shards: int = 1
+    version: tuple[int, int] | None = None
+
+
+@dataclass(frozen=True)
+class RolloutPod:
+    """A member's Pod, as the planner sees it. `running` is whether the server process runs, even if it is hung."""
+
+    member: Member
+    exists: bool = True
+    outdated: bool = False
+    running: bool = True
+    terminating: bool = False
+
+    @property
+    def replaceable(self) -> bool:
+        """Return whether the Pod is outdated, and its replacement has not started."""
+        return self.outdated and self.exists and not self.terminating
+
+
+Pods = Mapping[Member, RolloutPod]
+
+
+def states(facts: Sequence[PodFacts], *, revision: str = "") -> Pods:
     """Return the planner's input for each Pod. A `revision` evaluates them against a template not yet applied."""
     return {
-        fact.member: PodState(
-            fact.member,
-            exists=fact.phase != "Absent",
-            outdated=_outdated(fact, revision or fact.newest),
-            runs=fact.server_runs,
-            terminating=fact.terminating,
+        pod.member: RolloutPod(
+            pod.member,
+            exists=pod.phase != "Absent",
+            outdated=_is_outdated(pod, revision or pod.newest),
+            running=pod.server_runs,
+            terminating=pod.terminating,
         )
-        for fact in facts
+        for pod in facts
     }
 
 
-def _outdated(fact: PodFacts, revision: str) -> bool:
+def _is_outdated(pod: PodFacts, revision: str) -> bool:
     """Return whether a Pod is outdated relative to `revision`.
 
     If the StatefulSet still has another template, compare the Pod's own revision. It can already match, for example
     when a partial rollout is reverted.
     """
-    if fact.phase == "Absent" or revision == fact.newest:
-        return fact.outdated
-    return fact.revision != revision
+    if pod.phase == "Absent" or revision == pod.newest:
+        return pod.outdated
+    return pod.revision != revision
 
 
-def idle_ones(pods: Mapping[Member, PodState]) -> tuple[Member, ...]:
+@dataclass(frozen=True)
+class ObservedShard:
+    """The observed state of a cluster shard or of a replication group.
+
+    Attributes:
+        servers: The reachable servers.
+        primary: The primary, or None if it is unreachable or ambiguous.
+        desired_primary: The ordinal of the primary after the update, or None if any member will do.
+        has_no_slots: The shard serves nothing, so its Pods need no switchover. Never true for a replication group.
+    """
+
+    index: int
+    servers: Mapping[Member, NodeView | ServerView]
+    primary: Member | None
+    desired_primary: int | None
+    has_no_slots: bool = False
+
+
+@dataclass(frozen=True)
+class PendingWork:
+    """The members that reconciliation must still repair or wait for, and a description of that work."""
+
+    members: frozenset[Member] = frozenset()
+    description: str = ""
+
+
+class ObservedInstance(Protocol):
+    """The topology-specific input of the planner. `ObservedCluster` and `ObservedGroup` implement it.
+
+    Attributes:
+        shards: The shards by index.
+        accepts_data_loss: The only copy of a shard's data may be discarded.
+        has_lost_slots: The owner of some slots is missing.
+    """
+
+    spec: Spec | ReplicationSpec
+    shards: Mapping[int, ObservedShard]
+    accepts_data_loss: bool
+    has_lost_slots: bool
+
+    def pending_work(self) -> PendingWork:
+        """Return what reconciliation still has to do, ignoring the desired primaries."""
+        ...
+
+    def switchover_candidate(self, shard: int) -> Member | None:
+        """Return the replica to promote now, preferring the desired primary, or None if no replica is eligible."""
+        ...
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The planner.
+
+
+def plan_rollout(instance: ObservedInstance, pods: Pods, options: Terms) -> RolloutStep:
+    """Return the next rollout step, or Finished if no Pod is outdated. Deterministic.
+
+    The step is safe only in the given state. Observe again after executing it.
+    """
+    if stopped := outdated_and_stopped(pods):
+        return Replace(stopped, not_running=True)
+    outdated = [member for member, pod in pods.items() if pod.outdated]
+    if not outdated:
+        return Finished()
+    pending = instance.pending_work()
+    missing = [member for member in instance.spec.members if member not in pods or not pods[member].exists]
+    stopping = [member for member, pod in pods.items() if pod.terminating or not pod.running]
+    if unhealthy := pending.members.union(missing, stopping):
+        if replaceable := _replaceable_unhealthy(instance, pods, unhealthy, options.parallel_shards):
+            return Replace(replaceable)
+        return Await(pending.description or _describe_pod_wait(missing))
+    return _downgrade_refusal(instance, outdated, options.version) or _next_step(instance, outdated, options)
+
+
+def outdated_and_stopped(pods: Pods) -> tuple[Member, ...]:
     """Return the members whose Pod is outdated and runs no server.
 
     An old template can no longer be fixed, so only a replacement helps these Pods. They hold no data outside their
     volumes, so all of them can be replaced at once. This is how a corrected configuration reaches them.
     """
-    return tuple(m for m, pod in pods.items() if pod.outdated and pod.exists and not pod.terminating and not pod.runs)
+    return tuple(member for member, pod in pods.items() if pod.replaceable and not pod.running)
 
 
-def absent_ones(pods: Mapping[Member, PodState]) -> frozenset[Member]:
-    """Return the members whose Pod is absent, is terminating or runs no server."""
-    return frozenset(m for m, pod in pods.items() if not pod.exists or pod.terminating or not pod.runs)
+def _next_step(instance: ObservedInstance, outdated: Collection[Member], options: Terms) -> RolloutStep:
+    """Return the next step for a healthy instance: replace the shards' replicas, then switch their primaries over."""
+    queue = _in_rollout_order(instance, outdated)
+    shard, members = queue[0]
+    if instance.spec.replicas == 0 and not shard.has_no_slots and shard.primary in (None, members[0]):
+        return _replace_only_member(instance, shard.servers[members[0]])
+    replicas: list[Member] = []
+    primaries: dict[int, int] = {}
+    for shard, members in queue[: options.parallel_shards]:
+        if shard.primary is None and not shard.has_no_slots:
+            continue
+        if outdated_replicas := [member for member in members if member != shard.primary]:
+            replicas.append(outdated_replicas[0])
+        elif (candidate := instance.switchover_candidate(shard.index)) is not None:
+            primaries[shard.index] = candidate.ordinal
+    if replicas:
+        return Replace(tuple(replicas))
+    if primaries:
+        return SwitchPrimaries(primaries)
+    return Await(f"no replica is eligible for a switchover from {queue[0][0].primary or 'the primary'}")
+
+
+def _in_rollout_order(
+    instance: ObservedInstance, outdated: Collection[Member]
+) -> list[tuple[ObservedShard, list[Member]]]:
+    """Return each shard that has `outdated` members, with those members, in the order of replacement.
+
+    Partly updated shards go first. Within a shard the highest ordinal goes first, as with the StatefulSet controller.
+    """
+    by_shard: dict[int, list[Member]] = {}
+    for member in sorted(outdated, reverse=True):
+        by_shard.setdefault(member.shard, []).append(member)
+    order = sorted(by_shard, key=lambda index: (len(by_shard[index]) > instance.spec.replicas, index))
+    return [(instance.shards[index], by_shard[index]) for index in order]
+
+
+def _replaceable_unhealthy(
+    instance: ObservedInstance, pods: Pods, unhealthy: frozenset[Member], max_shards: int
+) -> tuple[Member, ...]:
+    """Return the unhealthy members to replace now: one per shard, for at most `max_shards` shards.
+
+    Returns none unless every unhealthy member is outdated and its shard has either a healthy primary or no slots. This
+    covers a server that hangs or that cannot replicate from a newer primary; waiting fixes neither. The number is
+    limited because the members may only be slow for a moment, and hold valid copies.
+    """
+    if instance.has_lost_slots:
+        return ()
+    for member in unhealthy:
+        if member not in pods or not pods[member].replaceable:
+            return ()  # Includes members being removed, which are not part of the rollout.
+        shard = instance.shards[member.shard]
+        if not (shard.has_no_slots if shard.primary is None else shard.primary not in unhealthy):
+            return ()
+    # Replace the highest ordinal first, as for healthy replicas.
+    highest_by_shard = {member.shard: member for member in sorted(unhealthy)}
+    return tuple(highest_by_shard[index] for index in sorted(highest_by_shard)[:max_shards])
+
+
+def _replace_only_member(instance: ObservedInstance, server: NodeView | ServerView) -> RolloutStep:
+    """Plan the replacement of a shard's only member. The shard is unavailable while it restarts."""
+    member = server.member
+    if instance.spec.persistent:
+        return Await(f"{member} is still writing its AOF") if server.writes_log else Replace((member,))
+    if instance.accepts_data_loss:
+        return Replace((member,), loses_data=True)
+    return Refuse(
+        f"cannot replace the Pod of {member} without losing data",
+        f"{member} has the only copy of its data: there is no replica and no persistence",
+        "Set `replicas: 1` and run `pulumi up` first, or set `allowDataLoss: true` for this update.",
+    )
+
+
+def _describe_pod_wait(missing: Sequence[Member]) -> str:
+    return f"Pods are missing: {', '.join(map(str, missing))}" if missing else "Pods are being replaced"
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The downgrade check. A server cannot read data that a newer minor version has written.
+# Version checks. A server cannot read data that a newer minor version has written.
 
 
 class Versioned(Protocol):
@@ -136,70 +320,36 @@ NodeT = TypeVar("NodeT", bound=Versioned)
 def downgrades(
     persistent: bool,  # noqa: FBT001
     nodes: Iterable[NodeT],
-    declared: tuple[int, int] | None,
+    desired: tuple[int, int] | None,
 ) -> list[NodeT]:
-    """Return the nodes whose data a server of the `declared` (major, minor) version could not read.
+    """Return the nodes whose data a server of the `desired` (major, minor) version could not read.
 
     These are the primaries that run a newer version, because replicas synchronize from them. With persistence, newer
     replicas count too, because they reload their own files. A replica without persistence restarts empty, so an upgrade
     that has reached only such replicas can still be reverted.
     """
-    if declared is None:
+    if desired is None:
         return []
-    newer = [node for node in nodes if (numbers_of(node.version) or declared) > declared]
+    newer = [node for node in nodes if (numbers_of(node.version) or desired) > desired]
     return [node for node in newer if persistent or node.role is Role.PRIMARY]
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The cluster rollout planner.
-#
-# A rollout moves Pods to the latest template without interrupting service. It first replaces Pods that run no server.
-# Then, for each shard, it replaces the replicas one by one, waiting for each to synchronize, switches the primary over,
-# and replaces the former primary. It works on `parallel_shards` shards at a time. Every step is planned from freshly
-# observed state, so a rollout can be interrupted at any point.
+def _downgrade_refusal(
+    instance: ObservedInstance, outdated: Collection[Member], version: tuple[int, int] | None
+) -> Refuse | None:
+    affected_shards = sorted({member.shard for member in outdated})
+    servers = [server for index in affected_shards for server in instance.shards[index].servers.values()]
+    newer = downgrades(instance.spec.persistent, servers, version)
+    if version is None or not newer:
+        return None
+    return Refuse(
+        f"cannot downgrade from Valkey {newer[0].version} to {version[0]}.{version[1]}",
+        f"an older minor version cannot read the data of {', '.join(str(server.member) for server in newer[:4])}",
+        f'Set `version: "{line_of(newer[0].version)}"` again. Until then, a Pod that restarts will fail to start.',
+    )
 
 
-@dataclass(frozen=True)
-class Terms:
-    """The parameters of a rollout. `version` is the desired (major, minor) version, or None if it is unknown."""
-
-    parallel_shards: int = 1
-    version: tuple[int, int] | None = None
-
-
-@dataclass(frozen=True)
-class MoveRoles:
-    """A step that switches primaries over before their replacement. `primaries` maps shard to the new ordinal."""
-
-    primaries: Mapping[int, int]
-
-
-Next = Finished | Replace | MoveRoles | Await | Refuse
-
-
-def plan_roll(spec: Spec, view: View, pods: Mapping[Member, PodState], terms: Terms) -> Next:
-    """Return the next rollout step, or Finished if no Pod is outdated. Pure and deterministic.
-
-    The step is safe only in the given state. Observe again after executing it.
-    """
-    outdated = [member for member, pod in pods.items() if pod.outdated and pod.exists and not pod.terminating]
-    if idle := idle_ones(pods):
-        return Replace(idle, idle=True)
-    if not any(pod.outdated for pod in pods.values()):
-        return Finished()
-    state = ClusterState(replace(upgraded_first(spec, view, outdated=True), primaries={}), view)
-    shards = decide_shards(state)
-    planned = plan(state.spec, state.view)
-    unhealthy = _unhealthy_members(state, planned, pods)
-    if unhealthy:
-        replaceable = _replaceable(shards, state, pods, unhealthy, terms.parallel_shards)
-        return Replace(replaceable) if replaceable else Await(_wait_reason(planned, pods, unhealthy))
-    if refusal := _downgrade_refusal(state, shards, outdated, terms):
-        return refusal
-    return _next_step(state, shards, outdated, spec, terms)
-
-
-def slots_come_last(spec: Spec, view: View, pods: Mapping[Member, PodState], version: str) -> bool:
+def slots_come_last(spec: Spec, view: View, pods: Pods, version: str) -> bool:
     """Return whether slot migration will wait for the rollout (see `upgraded_first`) once new shards exist.
 
     New shards start with the desired `version` ("" if unknown), and receive no slots before they run.
@@ -216,227 +366,182 @@ def slots_come_last(spec: Spec, view: View, pods: Mapping[Member, PodState], ver
     return adds_shard and bool(line_of(version) and other_versions)
 
 
-def _unhealthy_members(k: ClusterState, what: Plan, pods: Mapping[Member, PodState]) -> frozenset[Member]:
-    """Return the members that are unhealthy in Kubernetes or in Valkey.
-
-    A desired member is unhealthy in Valkey if a step of the reconcile plan affects it. If the plan is blocked, all
-    members count as unhealthy.
-    """
-    absent = absent_ones(pods)
-    unknown = {member for member in k.spec.members if member not in pods}
-    if isinstance(what, Done):
-        return frozenset(absent | unknown)
-    if isinstance(what, Round) and what.blocked is None:
-        in_plan = {member for step in what.steps for member in _affected_members(k, step)}
-        return frozenset(absent | unknown | in_plan)
-    return frozenset(k.spec.members)
+# ----------------------------------------------------------------------------------------------------------------------
+# Descriptions for previews and errors.
 
 
-def _affected_members(k: ClusterState, step: object) -> tuple[Member, ...]:
-    """Return the members that a step affects. If it involves two, prefer the one that owns no slots."""
-    members = [
-        member for member in (getattr(step, "member", None), getattr(step, "to", None)) if isinstance(member, Member)
-    ]
-    return tuple(member for member in members if member not in k.owned) or tuple(members)
+def forecast(instance: ObservedInstance, pods: Pods) -> tuple[str, ...]:
+    """Return preview lines: one per shard with outdated Pods, in rollout order, then one per remaining switchover."""
+    lines: list[str] = []
+    if stopped := sorted(member for member, pod in pods.items() if pod.outdated and not pod.running):
+        lines.append(f"replace Pods that are not running: {', '.join(map(str, stopped))}")
+    outdated = {member for member, pod in pods.items() if pod.outdated and pod.running}
+    for shard, members in _in_rollout_order(instance, outdated):
+        scope = f" of shard {shard.index}" if isinstance(instance.spec, Spec) else ""
+        lines.append(f"replace Pods{scope}: {', then '.join(_describe_order(instance, shard, members))}")
+    for shard in instance.shards.values():
+        primary, desired = shard.primary, shard.desired_primary
+        if primary is not None and primary not in outdated and desired is not None and desired != primary.ordinal:
+            lines.append(describe_switchover(primary, Member(shard.index, desired)))
+    return tuple(lines)
 
 
-def _replaceable(
-    shards: Sequence[Shard],
-    k: ClusterState,
-    pods: Mapping[Member, PodState],
-    troubled: frozenset[Member],
-    at_a_time: int,
-) -> tuple[Member, ...]:
-    """Return the unhealthy members to replace now: one per shard, for at most `at_a_time` shards.
-
-    Returns none unless every unhealthy member is outdated and its shard has either a healthy primary or no slots. This
-    covers a server that hangs or that cannot replicate from a newer primary; waiting fixes neither. The number is
-    limited because the members may only be slow for a moment, and hold valid copies.
-    """
-    for member in troubled:
-        pod = pods.get(member)
-        if pod is None or not pod.outdated or not pod.exists or pod.terminating:
-            return ()  # Includes members being removed, which are not part of the rollout.
-        shard = shards[member.shard]
-        owner = owner_of(k, shard)
-        if k.lost or not (owns_nothing(k, shard) if owner is None else owner.member not in troubled):
-            return ()
-    # Replace the highest ordinal first, as for healthy replicas.
-    highest_by_shard = {member.shard: member for member in sorted(troubled)}
-    return tuple(highest_by_shard[shard] for shard in sorted(highest_by_shard)[:at_a_time])
+def describe_switchover(primary: Member, target: Member | None) -> str:
+    """Return the preview text for a switchover. `target` is None if no replica is eligible yet."""
+    return f"switch over from {primary} to {target or 'a replica'}"
 
 
-def _wait_reason(what: Plan, pods: Mapping[Member, PodState], troubled: frozenset[Member]) -> str:
-    if isinstance(what, Blocked):
-        return what.reason
-    if isinstance(what, Round):
-        return "; ".join([*what.describe()[:3], *([what.blocked.reason] if what.blocked else [])])
-    missing = [str(member) for member in sorted(troubled) if member not in pods or not pods[member].exists]
-    return f"Pods are missing: {', '.join(missing)}" if missing else "Pods are being replaced"
+def _describe_order(instance: ObservedInstance, shard: ObservedShard, outdated: Sequence[Member]) -> Iterator[str]:
+    """Yield a shard's steps: the replicas, the switchover, the former primary, and any switch back to it."""
+    primary, desired = shard.primary, shard.desired_primary
+    yield from (str(member) for member in outdated if member != primary)
+    if primary is None or primary not in outdated:
+        return
+    if instance.spec.replicas == 0:
+        keys = shard.servers[primary].keys
+        yield str(primary) if instance.spec.persistent else f"{primary} (DATA LOSS: only copy of {keys:,} keys)"
+        return
+    if desired is None or desired == primary.ordinal:
+        yield describe_switchover(primary, instance.switchover_candidate(shard.index))
+    else:
+        # The desired primary may not exist yet. The same update creates and synchronizes it first.
+        yield describe_switchover(primary, Member(shard.index, desired))
+    yield str(primary)
+    if desired == primary.ordinal:
+        yield f"switch back to {primary}"
 
 
-def _downgrade_refusal(
-    k: ClusterState, shards: Sequence[Shard], outdated: Sequence[Member], terms: Terms
-) -> Refuse | None:
-    affected_shards = {member.shard for member in outdated}
-    newer = [
-        node
-        for shard in shards
-        if shard.index in affected_shards
-        for node in downgrades(k.spec.persistent, shard.nodes, terms.version)
-    ]
-    if newer:
-        declared = ".".join(map(str, terms.version or ()))
-        return Refuse(
-            f"{', '.join(str(node.member) for node in newer[:4])} run Valkey {newer[0].version} and {declared} is "
-            f"declared: a server of an older line can't read the data of a newer one",
-            f'Declare `version: "{line_of(newer[0].version)}"` again; Pods that restart before that won\'t come up.',
-        )
-    return None
-
-
-def _next_step(k: ClusterState, shards: Sequence[Shard], outdated: Sequence[Member], spec: Spec, terms: Terms) -> Next:
-    """Return the next step for a healthy cluster: replace the pending shards' replicas, then switch primaries over."""
-    outdated_by_shard = {shard.index: [m for m in outdated if m.shard == shard.index] for shard in shards}
-    pending = sorted(
-        (index for index, members in outdated_by_shard.items() if members),
-        key=lambda i: (not is_begun(spec, outdated_by_shard[i]), i),
-    )
-    if spec.replicas == 0 and not owns_nothing(k, shards[pending[0]]):
-        return _plan_single_member(k, outdated_by_shard[pending[0]][0])
-    replicas: list[Member] = []
-    roles: dict[int, int] = {}
-    for index in pending[: terms.parallel_shards]:
-        primary = owner_of(k, shards[index])
-        if primary is None:
-            if owns_nothing(k, shards[index]):
-                replicas.append(max(outdated_by_shard[index]))
-            continue
-        outdated_replicas = [member for member in outdated_by_shard[index] if member != primary.member]
-        if outdated_replicas:
-            # Highest ordinal first, like the StatefulSet controller.
-            replicas.append(max(outdated_replicas))
-            continue
-        candidate = _switchover_candidate(k, shards, shards[index], primary, spec.primaries.get(index))
-        if candidate is not None:
-            roles[index] = candidate.member.ordinal
-    if replicas:
-        return Replace(tuple(replicas))
-    return MoveRoles(roles) if roles else Await("no replica can take its primary's role over")
-
-
-def is_begun(spec: Spec, outdated: Sequence[Member]) -> bool:
-    """Return whether a shard with these `outdated` members is partly updated. Such shards go first."""
-    return len(outdated) < spec.replicas + 1
-
-
-def _switchover_candidate(
-    k: ClusterState, shards: Sequence[Shard], shard: Shard, primary: NodeView, wanted: int | None
-) -> NodeView | None:
-    """Return the eligible replica to promote: the desired primary if possible, otherwise the one with the least lag."""
-
-    def describe(node: NodeView) -> Candidate:
-        return Candidate(node.member, node.offset, requested=node.member.ordinal == wanted)
-
-    eligible = [node for node in shard.nodes if node is not primary and can_hand_over(k, shards, primary, node)]
-    return switchover_target(eligible, describe, primary_offset=primary.offset)
-
-
-def _plan_single_member(k: ClusterState, member: Member) -> Next:
-    """Plan the replacement of a shard's only member. Its slots are unavailable while it restarts."""
-    if k.spec.persistent and k.view.nodes[member].writes_log:
-        return Await(f"{member}'s append-only file is still being written")
-    if k.spec.persistent:
-        return Replace((member,))
-    if k.loss_accepted:
-        return Replace((member,), loses=True)
-    return Refuse(
-        f"the Pods are to be replaced, and {member} has the only copy of its shard's data, without a replica and "
-        "with nothing written to a volume: it would be gone",
-        "Declare `replicas: 1` first, which takes a copy, or set `allowDataLoss: true` for this `pulumi up`.",
-    )
-
-
-def at_risk(spec: Spec, view: View, pods: Mapping[Member, PodState]) -> str:
+def at_risk(instance: ObservedInstance, pods: Pods) -> str:
     """Return a warning that lists the outdated Pods that would fail if they restarted now, or "" if there are none.
 
     This applies when a Pod with the latest template cannot start. Members that are the only reachable copy of their
     shard are listed first, then primaries.
     """
-    new_ones_fail = any(pod.exists and not pod.outdated and not pod.runs for pod in pods.values())
-    outdated = [member for member, pod in pods.items() if pod.outdated and pod.runs and not pod.terminating]
-    if not new_ones_fail or not outdated:
+    new_pods_fail = any(pod.exists and not pod.outdated and not pod.running for pod in pods.values())
+    outdated = [member for member, pod in pods.items() if pod.replaceable and pod.running]
+    if not new_pods_fail or not outdated:
         return ""
-    state = ClusterState(spec, view)
-    owners = {
-        member for shard in decide_shards(state) if (owner := owner_of(state, shard)) for member in (owner.member,)
-    }
-    only_copies = {
-        m for m in outdated if not any(other in view.nodes for other in spec.shard_members(m.shard) if other != m)
-    }
-    outdated.sort(key=lambda member: (member not in only_copies, member not in owners, member))
-    descriptions = [
-        f"{member}{' (the only copy of its shard that answers)' if member in only_copies else ''}"
-        f"{' (primary)' if member in owners and member not in only_copies else ''}"
-        for member in outdated
-    ]
+    only_copies = [member for member in outdated if instance.shards[member.shard].servers.keys() <= {member}]
+    primaries = [member for member in outdated if instance.shards[member.shard].primary == member]
+    notes = dict.fromkeys(primaries, " (primary)") | dict.fromkeys(only_copies, " (only reachable copy)")
+    outdated.sort(key=lambda member: (member not in only_copies, member not in primaries, member))
     return (
-        "These still run the former template, and won't come up again if they restart before this is mended: "
-        f"{', '.join(descriptions)}"
+        "These Pods still run the previous template, and will fail to start if they restart before this is fixed: "
+        + ", ".join(f"{member}{notes.get(member, '')}" for member in outdated)
     )
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Preview of a rollout.
+# The planner's input for each topology.
 
 
-def forecast(spec: Spec, view: View, pods: Mapping[Member, PodState]) -> tuple[str, ...]:
-    """Return preview lines: one per shard with outdated Pods, in rollout order, then one per remaining switchover."""
-    state = ClusterState(spec, view)
-    lines: list[str] = []
-    idle = [str(m) for m, pod in pods.items() if pod.outdated and not pod.runs]
-    if idle:
-        lines.append(f"replace at once the Pods that don't run: {', '.join(idle)}")
-    shards = decide_shards(state)
-    # Pods that run no server are replaced first, and are listed above.
-    outdated_of = {
-        shard.index: [m for m, pod in pods.items() if m.shard == shard.index and pod.outdated and pod.runs]
-        for shard in shards
-    }
-    for shard in sorted(shards, key=lambda shard: not is_begun(spec, outdated_of[shard.index])):
-        outdated = outdated_of[shard.index]
-        if outdated:
-            owner = owner_of(state, shard)
-            lines.append(f"replace Pods of shard {shard.index}: {_describe_order(spec, outdated, owner)}")
-    return (*lines, *_describe_switchovers(spec, state, shards, pods))
+class ObservedCluster:
+    """The `ObservedInstance` of a cluster."""
+
+    def __init__(self, spec: Spec, view: View) -> None:
+        self._state = ClusterState(replace(upgraded_first(spec, view, outdated=True), primaries={}), view)
+        self._shards = decide_shards(self._state)
+        self._primaries = {shard.index: node for shard in self._shards if (node := owner_of(self._state, shard))}
+        self.spec: Spec | ReplicationSpec = spec
+        self.shards: Mapping[int, ObservedShard] = {
+            shard.index: ObservedShard(
+                shard.index,
+                {node.member: node for node in shard.nodes},
+                primary.member if (primary := self._primaries.get(shard.index)) else None,
+                spec.primaries.get(shard.index),
+                owns_nothing(self._state, shard),
+            )
+            for shard in self._shards
+        }
+        self.accepts_data_loss = self._state.loss_accepted
+        self.has_lost_slots = bool(self._state.lost)
+
+    def pending_work(self) -> PendingWork:
+        """Return the members that the cluster's reconcile plan affects."""
+        return _pending_work(plan(self._state.spec, self._state.view), self.spec.members, self._affected_members)
+
+    def switchover_candidate(self, shard: int) -> Member | None:
+        """Return the best replica for which `CLUSTER FAILOVER` can succeed now."""
+        primary, desired = self._primaries[shard], self.shards[shard].desired_primary
+        eligible = [
+            node
+            for node in self._shards[shard].nodes
+            if node is not primary and can_hand_over(self._state, self._shards, primary, node)
+        ]
+        best = switchover_target(
+            eligible,
+            lambda node: Candidate(node.member, node.offset, requested=node.member.ordinal == desired),
+            primary_offset=primary.offset,
+        )
+        return best.member if best else None
+
+    def _affected_members(self, step: Planned) -> Sequence[Member]:
+        """Return the members that a step affects. If it involves two, prefer the one that owns no slots."""
+        members = [member for member in (step.member, getattr(step, "to", None)) if isinstance(member, Member)]
+        return [member for member in members if member not in self._state.owned] or members
 
 
-def _describe_switchovers(
-    spec: Spec, k: ClusterState, shards: Sequence[Shard], pods: Mapping[Member, PodState]
-) -> Iterator[str]:
-    """Yield a line for each primary that differs from the desired one and that the rollout does not replace."""
-    for shard in shards:
-        owner, ordinal = owner_of(k, shard), spec.primaries.get(shard.index)
-        if owner is None or ordinal is None or owner.member.ordinal == ordinal:
-            continue
-        pod = pods.get(owner.member)
-        if pod is None or not pod.outdated:
-            yield Switchover(Member(shard.index, ordinal), owner.member).describe()
+class ObservedGroup:
+    """The `ObservedInstance` of a replication group. `spec.primary` only selects the preferred switchover target."""
+
+    def __init__(self, spec: ReplicationSpec, view: ReplicationView) -> None:
+        self._state = ReplicationState(replace(spec, primary=None), view)
+        self._primary = decide_primary(self._state).primary
+        self.spec: Spec | ReplicationSpec = spec
+        self.shards: Mapping[int, ObservedShard] = {
+            0: ObservedShard(0, self._state.nodes, self._primary.member if self._primary else None, spec.primary)
+        }
+        self.accepts_data_loss = spec.accept_data_loss
+        self.has_lost_slots = False
+
+    def pending_work(self) -> PendingWork:
+        """Return the members that the group's reconcile plan affects."""
+        planned = plan_group(self._state.spec, self._state.view)
+        return _pending_work(planned, self.spec.members, lambda step: (step.member,))
+
+    def switchover_candidate(self, shard: int) -> Member | None:
+        """Return the best replica that is in sync and can write to its disk."""
+        return heir_of(self._state, self._primary, self.shards[shard].desired_primary) if self._primary else None
 
 
-def _describe_order(spec: Spec, outdated: Sequence[Member], owner: NodeView | None) -> str:
-    replicas = sorted((member for member in outdated if owner is None or member != owner.member), reverse=True)
-    last = _describe_primary_steps(spec, owner) if owner is not None and owner.member in outdated else []
-    return ", then ".join([*map(str, replicas), *last])
+def _pending_work(
+    planned: Plan[StepT],
+    members: Iterable[Member],
+    affected_by: Callable[[Planned], Iterable[Member]],
+) -> PendingWork:
+    """Summarize a reconcile plan. A plan that is or will be blocked affects all `members`."""
+    if isinstance(planned, Done):
+        return PendingWork()
+    if isinstance(planned, Blocked):
+        return PendingWork(frozenset(members), planned.reason)
+    lines = planned.describe()[:3]
+    if planned.blocked is not None:
+        return PendingWork(frozenset(members), "; ".join((*lines, planned.blocked.reason)))
+    affected = frozenset(member for step in (*planned.actions, *planned.waits) for member in affected_by(step))
+    return PendingWork(affected, "; ".join(lines))
 
 
-def _describe_primary_steps(spec: Spec, owner: NodeView) -> list[str]:
-    """Describe the switchover and replacement of a primary, and the switch back if it is the desired primary."""
-    primary = owner.member
-    if len(spec.shard_members(primary.shard)) == 1:
-        return [f"{primary}{'' if spec.persistent else f', and the {owner.keys:,} keys that it alone has are lost'}"]
-    desired = spec.primaries.get(primary.shard)
-    if desired == primary.ordinal:
-        return [f"the role moves from {primary}", f"{primary}, which takes the role back"]
-    to = f" to {Member(primary.shard, desired)}" if desired is not None else ""
-    return [f"the role moves from {primary}{to}", str(primary)]
+def serving_primary(spec: ReplicationSpec, view: ReplicationView) -> Member | None:
+    """Return the reachable primary, or None if there is none or it is ambiguous."""
+    primary = decide_primary(ReplicationState(spec, view)).primary
+    return primary.member if primary else None
+
+
+def heir_of(
+    state: ReplicationState, primary: ServerView, desired: int | None = None, *, among: Collection[Member] | None = None
+) -> Member | None:
+    """Return the eligible replica to promote, or None. Prefer the ordinal `desired`, and then the least lag.
+
+    `among` restricts the candidates.
+    """
+
+    def describe(node: ServerView) -> Candidate:
+        return Candidate(node.member, node.history.offset, requested=node.member.ordinal == desired)
+
+    eligible = [
+        node
+        for member, node in state.nodes.items()
+        if (among is None or member in among) and node is not primary and state.can_take_over(node, primary)
+    ]
+    best = switchover_target(eligible, describe, primary_offset=primary.history.offset)
+    return best.member if best else None

@@ -26,7 +26,7 @@ from valkeyctl.kube.status import InstanceStatus, read_status
 from valkeyctl.operations.drift import present, sizes_of
 from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import WRITE_PATIENCE_S, Place
-from valkeyctl.operations.rollout import ONE_MORE_S
+from valkeyctl.operations.rollout import EXTRA_SWITCHOVER_S
 from valkeyctl.operations.session import api_of, hold_for_up
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -90,7 +90,7 @@ def retreat(place: Place, declared: ReplicaScaleIn, engine: Engine, tell: Callab
     with hold_for_up(cluster.api, place, engine, tell) as lease:
         # Switchovers run sequentially, and after a rollout every shard may need one.
         moving = leaving_primaries(cluster.spec, cluster.look(), keep=keep)
-        within_s = WITHIN_S + max(0, len(moving) - 1) * ONE_MORE_S
+        within_s = WITHIN_S + max(0, len(moving) - 1) * EXTRA_SWITCHOVER_S
 
         def may_go_on() -> None:
             engine.require()

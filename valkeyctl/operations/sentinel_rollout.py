@@ -30,56 +30,56 @@ from valkeyctl.kube.pod_diagnosis import advice, trouble, with_pods
 from valkeyctl.kube.pods import PodFacts, sentinel_facts
 from valkeyctl.kube.portforward import dialer_for
 from valkeyctl.kube.secrets import read_credentials
-from valkeyctl.kube.workloads import delete_now, evict
 from valkeyctl.operations.pod_wait import PodStartDeadline, put_back_labels
 from valkeyctl.operations.progress import MORE_TIME, Engine
 from valkeyctl.operations.props import Place, Props, place_of
-from valkeyctl.operations.rollout import EvictionRefusals, is_observed
-from valkeyctl.operations.rollout_plan import Await, Finished, PodState, Replace, idle_ones, states
+from valkeyctl.operations.rollout import Evictor, describe_replacement, is_observed
+from valkeyctl.operations.rollout_plan import Await, Finished, Pods, Replace, RolloutPod, outdated_and_stopped, states
 from valkeyctl.operations.session import api_of
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The primaries that a Sentinel set monitors, across all instances. Checked before a Sentinel is stopped.
 
-DOWN = "its primary is down"
-
 
 @dataclass(frozen=True)
-class Names:
-    """The primary names that one Sentinel monitors.
+class PrimaryStatus:
+    """One Sentinel's report on one monitored primary.
 
     Attributes:
-        troubles: For each name, `DOWN`, the error of `SENTINEL CKQUORUM`, or "" if a failover is possible.
-        voters: For each name, the number of voting Sentinels that this Sentinel knows.
+        voters: The number of voting Sentinels that this Sentinel knows.
+        down: The Sentinel considers the primary down.
+        quorum_error: The error of `SENTINEL CKQUORUM`, or "" if the quorum can be reached.
     """
 
-    troubles: Mapping[str, str] = field(default_factory=dict[str, str])
-    voters: Mapping[str, int] = field(default_factory=dict[str, int])
+    voters: int
+    down: bool = False
+    quorum_error: str = ""
+
+    @property
+    def problem(self) -> str:
+        """Return the problem for display, or "" if the primary is up and a failover would be possible."""
+        return _PRIMARY_DOWN if self.down else self.quorum_error
 
 
-def names_of(
-    links: ConnectionPool, endpoints: Mapping[Member, Endpoint]
-) -> Mapping[Member, Names | errors.ValkeyctlError]:
-    """Return the names that each Sentinel monitors, or the error of its query. Read-only."""
-    return links.each(endpoints, _ask)
+_PRIMARY_DOWN = "the primary is down"
+Monitored = Mapping[str, PrimaryStatus]
+"""The primaries that one Sentinel monitors, by name."""
 
 
-def _ask(session: Session) -> Names:
+def _query_monitored(session: Session) -> Monitored:
+    """Run `SENTINEL MASTERS`, and `SENTINEL CKQUORUM` for each name."""
     names_reply = session.ask([observe.NAMES])[0]
     if isinstance(names_reply, errors.ValkeyctlError):
         raise names_reply
     try:
         monitored = observe.names(names_reply)
     except (ValueError, LookupError) as e:
-        raise errors.NotUnderstood("what answers there isn't a Sentinel", where=where(session.endpoint)) from e
+        raise errors.NotUnderstood("the server is not a Sentinel", where=where(session.endpoint)) from e
     replies = session.ask([observe.quorum_question(name) for name in monitored]) if monitored else []
-    return Names(
-        {
-            name: DOWN if not is_up else reply.problem if isinstance(reply, errors.ErrorReply) else ""
-            for (name, (is_up, _)), reply in zip(monitored.items(), replies, strict=True)
-        },
-        {name: voters for name, (_, voters) in monitored.items()},
-    )
+    return {
+        name: PrimaryStatus(voters, not is_up, reply.problem if isinstance(reply, errors.ErrorReply) else "")
+        for (name, (is_up, voters)), reply in zip(monitored.items(), replies, strict=True)
+    }
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -107,23 +107,24 @@ class SentinelAuthCheck:
             self._new_pool(self._reference_for("default", CLIENTS_KEY)),
         )
 
-    def ask(self) -> tuple[Mapping[Member, Names], frozenset[Member]]:
-        """Return the names that each reachable Sentinel monitors, and the Sentinels that reject a current password.
+    def query(self) -> tuple[Mapping[Member, Monitored], frozenset[Member]]:
+        """Return the primaries that each reachable Sentinel monitors, and the Sentinels that reject a password.
 
         Raises KubeError.
         """
         endpoints = self._directory()
-        replies = names_of(self._operator_pool, endpoints)
+        replies = self._operator_pool.each(endpoints, _query_monitored)
         pings = self._client_pool.each(endpoints, lambda session: session.ask([PING])[0])
-        refusing = frozenset(
+        rejecting = frozenset(
             pod_member
             for results in (replies, pings)
             for pod_member, result in results.items()
             if isinstance(result, AuthFailed)
         )
-        return {member: names for member, names in replies.items() if isinstance(names, Names)}, refusing
+        reports = {member: reply for member, reply in replies.items() if not isinstance(reply, ValkeyctlError)}
+        return reports, rejecting
 
-    def shut_servers(self) -> list[str]:
+    def servers_rejecting_password(self) -> list[str]:
         """Return the Pods whose servers reject the password that a newly started Sentinel would use.
 
         A set serves instances in its own namespace, whose Pods mount its Secret. Raises SecretMissing or another
@@ -131,7 +132,7 @@ class SentinelAuthCheck:
         """
         api, namespace = self._directory.api, self._directory.namespace
         pods = api.items(path_of("v1", "pods", namespace), {"labelSelector": f"{NAME_LABEL}=valkey"})
-        endpoints = watched_by(self._directory.set_name, pods)
+        endpoints = monitored_servers(self._directory.set_name, pods)
         with self._new_pool(self._reference_for(SENTINEL, OPERATOR_KEY), keep=False) as pool:
             pings = pool.each(endpoints, lambda session: session.ask([PING])[0])
         return sorted(endpoints[member].pod for member, result in pings.items() if isinstance(result, AuthFailed))
@@ -153,7 +154,7 @@ class SentinelAuthCheck:
         return self._exit_stack.enter_context(pool) if keep else pool
 
 
-def watched_by(set_name: str, pods: Iterable[Object]) -> Mapping[Member, Endpoint]:
+def monitored_servers(set_name: str, pods: Iterable[Object]) -> Mapping[Member, Endpoint]:
     """Return the endpoints of the running servers among `pods` that mount the Sentinel set's Secret. Pure.
 
     The servers may belong to several instances, so the keys are placeholder members, which the connection pool needs.
@@ -183,91 +184,100 @@ def _endpoint(pod: Object) -> Endpoint | None:
 # It replaces one Sentinel at a time, and only while all others are reachable, see every monitored primary as up, and
 # could fail it over without that Sentinel. The next replacement therefore waits until a restarted Sentinel is back.
 
-Next = Finished | Replace | Await
+SentinelStep = Finished | Replace | Await
 
 
-def plan_roll(
-    declared: tuple[Sentinel, ...],
-    pods: Mapping[Member, PodState],
-    told: Mapping[Member, Names],
-    refusing: Collection[Member] = (),
-    given_up: Collection[str] = (),
-) -> Next:
+def plan_sentinel_rollout(
+    desired: tuple[Sentinel, ...],
+    pods: Pods,
+    reports: Mapping[Member, Monitored],
+    stale_password: Collection[Member] = (),
+    ignored_names: Collection[str] = (),
+) -> SentinelStep:
     """Return the next rollout step, or Finished if all Sentinels are reachable and up to date. Pure.
 
     Args:
-        declared: The desired Sentinels.
+        desired: The desired Sentinels.
         pods: The existing Pods of the desired Sentinels.
-        told: The names that each reachable Sentinel monitors.
-        refusing: The Sentinels that reject the Secret's current password, and need a restart to read it.
-        given_up: The names whose problems no longer delay the rollout.
+        reports: The primaries that each reachable Sentinel monitors.
+        stale_password: The Sentinels that reject the Secret's current password, and need a restart to read it.
+        ignored_names: The names whose problems no longer delay the rollout.
     """
-    if idle := idle_ones(pods):
-        return Replace(idle, idle=True)
-    if changed := [member for member in refusing if member in pods and not pods[member].terminating]:
+    if stopped := outdated_and_stopped(pods):
+        return Replace(stopped, not_running=True)
+    if stale := [member for member in stale_password if member in pods and not pods[member].terminating]:
         # These cannot be queried for the quorum. Replace them one by one, as their PodDisruptionBudget allows.
-        return Replace((max(changed),))
-    unreachable = [member for member in declared if member not in told]
-    outdated = sorted((member for member, pod in pods.items() if pod.outdated and not pod.terminating), reverse=True)
+        return Replace((max(stale),))
+    unreachable = [member for member in desired if member not in reports]
+    outdated = sorted((member for member, pod in pods.items() if pod.replaceable), reverse=True)
     if not outdated:
-        return Await(f"{', '.join(map(str, unreachable))} must answer") if unreachable else Finished()
+        return _await_response(unreachable) if unreachable else Finished()
     # Replace an unreachable Sentinel first: only a new Pod fixes it.
     candidate = next((member for member in outdated if member in unreachable), outdated[0])
-    blocker = _stop_blocker(declared, candidate, told, given_up)
-    return Await(blocker) if blocker else Replace((candidate,))
+    return _await_quorum_without(candidate, desired, reports, ignored_names) or Replace((candidate,))
 
 
-def names_amiss(told: Mapping[Member, Names]) -> Mapping[str, str]:
+def unhealthy_names(reports: Mapping[Member, Monitored]) -> Mapping[str, str]:
     """Return the problem of each name that the rollout cannot fix and can only wait for.
 
     Either a majority of the Sentinels that monitor the name see its primary as down, or some of its voters no longer
     monitor it. A majority is enough because a Sentinel that has just started considers the primary up.
     """
     problems: dict[str, str] = {}
-    for name in {name for names in told.values() for name in names.troubles}:
-        reports = [names.troubles[name] for names in told.values() if name in names.troubles]
-        if reports.count(DOWN) * 2 > len(reports):
-            problems[name] = DOWN
-        elif len(reports) < min(len(told), _voters(told, name)):
+    for name in {name for monitored in reports.values() for name in monitored}:
+        statuses = [monitored[name] for monitored in reports.values() if name in monitored]
+        if sum(status.down for status in statuses) * 2 > len(statuses):
+            problems[name] = _PRIMARY_DOWN
+        elif len(statuses) < min(len(reports), _voters(reports, name)):
             problems[name] = "not all Sentinels monitor it"
     return problems
 
 
-def _voters(told: Mapping[Member, Names], name: str) -> int:
+def _voters(reports: Mapping[Member, Monitored], name: str) -> int:
     """Return the number of voters for a name. Removed or reset Sentinels count until the others forget them."""
-    return max((names.voters.get(name, 0) for names in told.values()), default=0)
+    return max((monitored[name].voters for monitored in reports.values() if name in monitored), default=0)
 
 
-def _stop_blocker(
-    declared: tuple[Sentinel, ...], leaves: Member, told: Mapping[Member, Names], given_up: Collection[str]
-) -> str:
-    """Return the reason why the Sentinel `leaves` must not be stopped now, or "" if it may be."""
-    others = [member for member in declared if member != leaves]
-    if unreachable := [member for member in others if member not in told]:
-        return f"{', '.join(map(str, unreachable))} must answer before"
-    monitored_names = sorted({name for member in others for name in told[member].troubles} - set(given_up))
-    if monitored_names and len(others) < majority(len(declared)):
-        return ""  # With one or two Sentinels, no failover is possible during a replacement, so waiting is pointless.
-    for name in monitored_names:
-        monitoring = {member: told[member].troubles[name] for member in others if name in told[member].troubles}
-        for member, problem in monitoring.items():
-            if problem:
-                return f"{name} isn't well for {member} ({problem})"
+def _await_response(unreachable: Iterable[Member]) -> Await:
+    return Await(f"waiting for {', '.join(map(str, unreachable))} to respond")
+
+
+def _await_quorum_without(
+    candidate: Member,
+    desired: tuple[Sentinel, ...],
+    reports: Mapping[Member, Monitored],
+    ignored_names: Collection[str],
+) -> Await | None:
+    """Return what to wait for before the Sentinel `candidate` may stop, or None if it may stop now."""
+    others = [member for member in desired if member != candidate]
+    if unreachable := [member for member in others if member not in reports]:
+        return _await_response(unreachable)
+    if len(others) < majority(len(desired)):
+        return None  # With one or two Sentinels, no failover is possible during a replacement, so waiting is pointless.
+    for name in sorted({name for member in others for name in reports[member]} - set(ignored_names)):
+        monitoring = {member: reports[member][name] for member in others if name in reports[member]}
+        for member, status in monitoring.items():
+            if status.problem:
+                return Await(f"waiting for {member} to report {name} as healthy: {status.problem}")
         missing = [member for member in others if member not in monitoring]
         # New Sentinels get the name from its `PrimaryAssignment`, which runs later. A majority without them suffices.
-        if missing and len(monitoring) < majority(_voters(told, name)):
-            return f"{missing[0]} must monitor {name} again before"
-    return ""
+        if missing and len(monitoring) < majority(_voters(reports, name)):
+            return Await(f"waiting for {missing[0]} to monitor {name} again")
+    return None
 
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The Sentinel rollout loop: waits until all Sentinels respond, and replaces outdated Pods.
 
-PATIENCE_S = 15.0
-#: Seconds for which a name's problem may delay the rollout. By then the Sentinels have failed over if they can, and the
-#: agents have registered the name again where it was lost. An instance that is paused, crash-looping or has healing
-#: disabled is repaired later in the update, so waiting longer would not help.
-AMISS_S = 60.0
+_API_RETRY_S = 15.0
+"""Seconds for which requests are retried while the API server is unavailable."""
+UNHEALTHY_NAME_TIMEOUT_S = 60.0
+"""Seconds for which a name's problem may delay the rollout.
+
+By then the Sentinels have failed over if they can, and the agents have registered the name again where it was lost. An
+instance that is paused, crash-looping or has healing disabled is repaired later in the update, so waiting longer would
+not help.
+"""
 _POLL_S = 0.3
 
 
@@ -282,23 +292,23 @@ class SentinelSet:
     timeout_s: float
 
     @property
-    def declared(self) -> tuple[Sentinel, ...]:
+    def desired(self) -> tuple[Sentinel, ...]:
         """Return the desired Sentinels, ordered by ordinal."""
         return tuple(sentinel(ordinal) for ordinal in range(self.replicas))
 
-    def doors(self) -> SentinelAuthCheck:
+    def connect(self) -> SentinelAuthCheck:
         """Return connections to the Sentinels. Raises SecretMissing or another KubeError."""
         return SentinelAuthCheck(self.directory, self.place.transport, self.credentials)
 
-    def facts(self) -> list[PodFacts]:
+    def pods(self) -> list[PodFacts]:
         """Return the state of the desired Sentinels' Pods. Raises KubeError."""
-        return sentinel_facts(self.directory, self.declared)
+        return sentinel_facts(self.directory, self.desired)
 
 
-def set_of(props: Props) -> SentinelSet:
+def sentinel_set_of(props: Props) -> SentinelSet:
     """Return the Sentinel set that a resource's properties describe."""
     place = place_of(props)
-    api = api_of(place, patience_s=PATIENCE_S)
+    api = api_of(place, patience_s=_API_RETRY_S)
     port = int(props.get("port") or SENTINEL_PORT)
     return SentinelSet(
         place=place,
@@ -315,17 +325,21 @@ def to_do(props: Props) -> list[str]:
         return []
     lines: list[str] = []
     with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
-        sentinels = set_of(props)
-        facts = sentinels.facts()
-        lines += [f"{fact.pod}: put back {' '.join(fact.lacks)}" for fact in facts if fact.lacks]
-        pods = states(facts, revision=str(props.get("workload_revision") or ""))
-        if outdated := sorted((member for member, pod in pods.items() if pod.outdated), reverse=True):
-            return [*lines, f"replace Sentinels: {', then '.join(map(str, outdated))}"]
-        with sentinels.doors() as auth_check:
-            if refusing := sorted(auth_check.ask()[1], reverse=True):
-                names = ", then ".join(map(str, refusing))
-                lines.append(f"start Sentinels anew, whose password has changed in their Secret: {names}")
+        sentinels = sentinel_set_of(props)
+        pods = sentinels.pods()
+        lines += [f"restore selector labels of Pod {pod.pod}: {' '.join(pod.lacks)}" for pod in pods if pod.lacks]
+        planned = states(pods, revision=str(props.get("workload_revision") or ""))
+        if outdated := [member for member, pod in planned.items() if pod.outdated]:
+            return [*lines, f"replace Sentinels: {_describe_order(outdated)}"]
+        with sentinels.connect() as connections:
+            _, stale_password = connections.query()
+        if stale_password:
+            lines.append(f"restart Sentinels to load the changed password: {_describe_order(stale_password)}")
     return lines
+
+
+def _describe_order(members: Iterable[Member]) -> str:
+    return ", then ".join(map(str, sorted(members, reverse=True)))
 
 
 def roll(props: Props, engine: Engine, tell: Callable[[str], None]) -> None:
@@ -336,93 +350,94 @@ def roll(props: Props, engine: Engine, tell: Callable[[str], None]) -> None:
     """
     if props.get("paused"):
         return
-    sentinels = set_of(props)
-    for step in put_back_labels(sentinels.directory.api, sentinels.facts()):
+    sentinels = sentinel_set_of(props)
+    directory = sentinels.directory
+    for step in put_back_labels(directory.api, sentinels.pods()):
         engine.info(step.message)
-    with sentinels.doors() as auth_check:
-        _Roll(sentinels, engine, tell, auth_check, time.monotonic() + sentinels.timeout_s).run()
+    evictor = Evictor(directory.api, directory.namespace, directory.set_name)
+    with sentinels.connect() as connections:
+        _SentinelRollout(sentinels, connections, evictor, engine, tell, time.monotonic() + sentinels.timeout_s).run()
 
 
 @dataclass
-class _Roll:
-    set: SentinelSet
-    engine: Engine
-    tell: Callable[[str], None]
-    doors: SentinelAuthCheck
-    deadline: float
-    patience: PodStartDeadline = field(default_factory=PodStartDeadline)
-    refusals: EvictionRefusals = field(init=False)
-    _told: str = ""
-    _amiss_since: dict[str, float] = field(default_factory=dict[str, float])
-    _given_up: frozenset[str] = frozenset()
+class _SentinelRollout:
+    """One rolling update of a Sentinel set. `deadline` is in monotonic time."""
 
-    def __post_init__(self) -> None:
-        self.refusals = EvictionRefusals(self.set.directory.set_name)
+    sentinels: SentinelSet
+    connections: SentinelAuthCheck
+    evictor: Evictor
+    engine: Engine
+    show_progress: Callable[[str], None]
+    deadline: float
+    _start_deadline: PodStartDeadline = field(default_factory=PodStartDeadline)
+    _last_line: str = ""
+    _unhealthy_since: dict[str, float] = field(default_factory=dict[str, float])
+    _ignored_names: frozenset[str] = frozenset()
 
     def run(self) -> None:
         while True:
             self.engine.require()
-            facts = self.set.facts()
-            monitored, refusing = self.doors.ask()
-            self.patience.answered(monitored)
-            self.patience.judge([fact for fact in facts if fact.member not in monitored])
-            step = plan_roll(
-                self.set.declared, self._states(facts), monitored, refusing, self._update_given_up(monitored)
+            pods = self.sentinels.pods()
+            reports, stale_password = self.connections.query()
+            self._start_deadline.answered(reports)
+            self._start_deadline.check([pod for pod in pods if pod.member not in reports])
+            self._update_ignored_names(reports)
+            step = plan_sentinel_rollout(
+                self.sentinels.desired, _rollout_pods(pods), reports, stale_password, self._ignored_names
             )
-            workload = self.set.directory.workload()
+            workload = self.sentinels.directory.workload()
             if workload is None or not is_observed(workload):
-                self._wait("the StatefulSet controller must take notice", facts)
+                self._wait("waiting for the StatefulSet controller to observe the update", pods)
             elif isinstance(step, Finished):
                 return
-            elif isinstance(step, Replace):
-                if rejecting := self.doors.shut_servers():
-                    self._wait(f"{', '.join(rejecting)} must take the Sentinels' changed password before", facts)
-                else:
-                    self._replace(step, facts)
+            elif isinstance(step, Await):
+                self._wait(step.reason, pods)
+            elif rejecting := self.connections.servers_rejecting_password():
+                self._wait(f"waiting for {', '.join(rejecting)} to accept the Sentinels' new password", pods)
             else:
-                self._wait(step.why, facts)
+                self._replace(step, pods)
 
-    def _update_given_up(self, told: Mapping[Member, Names]) -> frozenset[str]:
-        """Return the names that have had a problem for `AMISS_S` seconds, and warn when a name first reaches that."""
-        now, problems = time.monotonic(), names_amiss(told)
-        self._amiss_since = {name: self._amiss_since.get(name, now) for name in problems}
-        given_up = frozenset(name for name, since in self._amiss_since.items() if now - since >= AMISS_S)
-        for name in sorted(given_up - self._given_up):
-            self.engine.warn(f"{name}: {problems[name]} for {AMISS_S:.0f} s; Sentinels are replaced all the same")
-        self._given_up = given_up
-        return given_up
+    def _update_ignored_names(self, reports: Mapping[Member, Monitored]) -> None:
+        """Ignore the names that have had a problem for `UNHEALTHY_NAME_TIMEOUT_S` seconds, and warn once for each."""
+        now, problems = time.monotonic(), unhealthy_names(reports)
+        self._unhealthy_since = {name: self._unhealthy_since.get(name, now) for name in problems}
+        expired = {name for name, since in self._unhealthy_since.items() if now - since >= UNHEALTHY_NAME_TIMEOUT_S}
+        for name in sorted(expired - self._ignored_names):
+            self.engine.warn(
+                f"replacing Sentinels although {name} has been unhealthy for {UNHEALTHY_NAME_TIMEOUT_S:.0f} s: "
+                f"{problems[name]}"
+            )
+        self._ignored_names = frozenset(expired)
 
-    def _states(self, facts: list[PodFacts]) -> Mapping[Member, PodState]:
-        return {
-            fact.member: PodState(fact.member, outdated=fact.outdated, runs=fact.started, terminating=fact.terminating)
-            for fact in facts
-            if fact.phase != "Absent"
-        }
-
-    def _replace(self, step: Replace, facts: list[PodFacts]) -> None:
-        api, namespace = self.set.directory.api, self.set.directory.namespace
-        by_member = {fact.member: fact for fact in facts}
+    def _replace(self, step: Replace, pods: list[PodFacts]) -> None:
+        by_member = {pod.member: pod for pod in pods}
         for member in step.members:
-            fact = by_member[member]
-            if step.idle:
-                delete_now(api, namespace, fact.pod, uid=fact.uid)
-            elif refusal := evict(api, namespace, fact.pod, uid=fact.uid):
+            if refusal := self.evictor.remove(by_member[member], step, deadline=self.deadline):
                 # Retry only after observing the other Sentinels again, because one may fail in the meantime.
-                self.refusals.note(fact, refusal, deadline=self.deadline)
-                self._wait(f"{fact.pod} may not be evicted yet: {refusal}", facts)
+                self._wait(refusal.message, pods)
                 return
-            self.engine.info(f"{member}: replace its Pod")
-        self.patience.forget(step.members)
+            self.engine.info(describe_replacement(by_member[member], step))
+        self._start_deadline.forget(step.members)
 
-    def _wait(self, why: str, facts: list[PodFacts]) -> None:
-        line = with_pods(why, trouble(facts))
+    def _wait(self, reason: str, pods: list[PodFacts]) -> None:
+        line = with_pods(reason, trouble(pods))
         if time.monotonic() >= self.deadline:
             raise DeadlineExceeded(
-                f"the Sentinels weren't ready in time: {line}",
-                where=self.set.directory.set_name,
-                remedy=f"{fix[0].upper()}{fix[1:]}. {MORE_TIME}" if (fix := "; ".join(advice(facts))) else MORE_TIME,
+                "the Sentinel rollout timed out",
+                where=self.sentinels.directory.set_name,
+                cause=line,
+                remedy=f"{fix[0].upper()}{fix[1:]}. {MORE_TIME}" if (fix := "; ".join(advice(pods))) else MORE_TIME,
             )
-        if line != self._told:
-            self._told = line
-            self.tell(line)
+        if line != self._last_line:
+            self._last_line = line
+            self.show_progress(line)
         time.sleep(_POLL_S)
+
+
+def _rollout_pods(pods: Iterable[PodFacts]) -> Pods:
+    """Return the planner's input for the existing Sentinel Pods, which run no server container."""
+    return {
+        pod.member: RolloutPod(pod.member, outdated=pod.outdated, running=pod.started, terminating=pod.terminating)
+        for pod in pods
+        if pod.phase != "Absent"
+    }

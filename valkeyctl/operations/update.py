@@ -34,8 +34,8 @@ from valkeyctl.operations.drift import keys_that_fit, outputs_of
 from valkeyctl.operations.pod_wait import PodWatch, make_room, put_back_labels, put_back_sizes
 from valkeyctl.operations.progress import Engine, ProgressReporter
 from valkeyctl.operations.props import Declaration
-from valkeyctl.operations.rollout import Decide, PodReplacer, Rollout, RolloutContext
-from valkeyctl.operations.rollout_plan import Terms, at_risk, states
+from valkeyctl.operations.rollout import ClusterRollout, Decide, PodReplacer, RolloutContext
+from valkeyctl.operations.rollout_plan import ObservedCluster, Terms, at_risk, states
 from valkeyctl.operations.session import Session, api_of, declared, for_agents, hold_for_up, open_session
 
 #: Seconds for which requests are retried when the API server stops responding during an update.
@@ -99,7 +99,7 @@ class _Work:
     deadline: Deadline
     watch: PodWatch = field(init=False)
     pods: PodReplacer = field(init=False)
-    roll: Rollout = field(init=False)
+    roll: ClusterRollout = field(init=False)
     room: CapacityCheck = field(init=False)
     _slots_wait: bool = False
     _no_room: bool = False
@@ -121,7 +121,7 @@ class _Work:
             session.api, session.place, session.directory, session.spec.members, session.spec.leaving, context
         )
         terms = Terms(session.declaration.parallel_shards, numbers_of(session.declaration.version))
-        self.roll = Rollout(session, terms, self.pods, self.converge)
+        self.roll = ClusterRollout(session, terms, self.pods, self.converge)
         self.room = CapacityCheck(session.dialer, session.live_settings, self.engine.warn)
 
     # --- Reconciliation ----------------------------------------------------------------------------------------------
@@ -238,7 +238,9 @@ class _Work:
             return self.account.end_badly(error, Phase.UNREACHABLE, all_facts)
         health = report(spec, view)
         self._record(health, facts, formed=self.account.status.formed)
-        return self.account.end_badly(error, health.phase, all_facts, at_risk(spec, view, states(facts)))
+        return self.account.end_badly(
+            error, health.phase, all_facts, at_risk(ObservedCluster(spec, view), states(facts))
+        )
 
     def _try_observe(self) -> View | None:
         try:

@@ -40,7 +40,7 @@ def test_up_ends_at_its_deadline_and_names_pod_and_reason(sandbox: Sandbox, kube
     # With the corrected spec, the update replaces the Pending Pods of the old revision.
     stack.configure({INSTANCE: tiny()})
     repaired = stack.up()
-    assert "replace its Pod, which couldn't start (PodUnschedulable)" in repaired.output
+    assert "replaced Pod that was not running (PodUnschedulable)" in repaired.output
     probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1)
 
 
@@ -77,5 +77,5 @@ def test_shards_that_have_left_make_room_for_more_replicas(sandbox: Sandbox, kub
     stack.up()
     allow_pods(kube, sandbox.namespace, 4)
     stack.configure({INSTANCE: tiny(shards=1, replicas=2)})
-    assert f"{INSTANCE}-s1: asks for no Pod any more" in stack.up().output
+    assert f"{INSTANCE}-s1 to 0: its shard is drained" in stack.up().output
     probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1, replicas=2)

@@ -145,7 +145,7 @@ def test_what_was_scaled_to_nothing_comes_back_without_a_refresh(formed: Formed,
     )
     healed = formed.stack.up("--refresh=false")
     assert healed.changes() == {f"SlotAssignment {INSTANCE}": "update"}, healed.output
-    assert f"{INSTANCE}-s1: asks for 2 Pods again, as declared; it asked for 0" in healed.output
+    assert f"scaled StatefulSet {INSTANCE}-s1 from 0 back to 2 Pods" in healed.output
     probe.assert_ready(kube, formed.namespace, INSTANCE)
     formed.stack.up("--expect-no-changes")
 

@@ -26,7 +26,7 @@ def test_the_role_is_handed_over_as_declared_and_once_for_each_token(both: Both)
     both.write(500)
     with both.writing():
         both.configure(primary=1)
-        both.previewed("primary: s0-0 → s0-1")
+        both.previewed("switch over from s0-0 to s0-1")
         with ExitStack() as clients:
             persistent = [clients.enter_context(dataset.client.writing(kept(dataset.rw))) for dataset in both.each]
             result = both.stack.up()

@@ -59,7 +59,7 @@ def test_a_roll_whose_pulumi_is_killed_is_finished_by_the_next(both: Both) -> No
     both.configure(restart="killed")
     with both.writing():
         running = both.stack.start("up", "--yes", "--skip-preview")
-        running.until(lambda mark: "replace its Pod" in mark)
+        running.until(lambda mark: "replaced Pod" in mark)
         running.kill()
         both.stack.cancel()
         both.stack.up(timeout_s=4 * RECOVERY_TIMEOUT_S)

@@ -46,7 +46,7 @@ def test_an_upgrade_replaces_every_pod_and_loses_nothing(sandbox: Sandbox) -> No
     first = both.ready()
     both.write(1000)
     both.configure(version="9.1")
-    both.previewed(r"replace Pods: .*, then the role moves from (?P<former>s0-\d) to s0-\d, then (?P=former)")
+    both.previewed(r"replace Pods: .*, then switch over from (?P<former>s0-\d) to s0-\d, then (?P=former)")
     with both.writing():
         result = both.configured(version="9.1")
         second = both.ready()
@@ -55,7 +55,7 @@ def test_an_upgrade_replaces_every_pod_and_loses_nothing(sandbox: Sandbox) -> No
         assert uids(before).isdisjoint(uids(second[name]))
         assert {server.version[:4] for server in second[name].servers.values()} == {"9.1."}
         marks = [mark.text for mark in result.log.marks if name in mark.text]
-        order = list(dict.fromkeys(re.findall(r"s0-(\d): replace its Pod", "\n".join(marks))))
+        order = list(dict.fromkeys(re.findall(r"s0-(\d): replaced Pod", "\n".join(marks))))
         assert len(order) == 3, marks
         assert order[-1] == before.primary.pod[-1], "the former primary is the last"
     both.stack.run("preview", "--expect-no-changes")

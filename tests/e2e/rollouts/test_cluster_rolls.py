@@ -55,7 +55,7 @@ def test_roles_move_as_declared_and_come_back_after_an_incident(sandbox: Sandbox
 
     eventually("the role has moved", moved, timeout_s=30)
     preview = stack.run("preview")
-    assert "s1-0: take the primary's role over from s1-1" in preview.output
+    assert "switch over from s1-1 to s1-0" in preview.output
     stack.up()
     nodes = probe.assert_ready(kube, namespace, INSTANCE)
     assert probe.primary_of(nodes, 1).pod == f"{INSTANCE}-s1-0"
@@ -75,7 +75,7 @@ def test_roles_move_as_declared_and_come_back_after_an_incident(sandbox: Sandbox
     stack.configure({INSTANCE: small(spreadPrimaries=True)})
     preview = stack.run("preview")
     assert "to do: s" in preview.output
-    assert "take the primary's role over" in preview.output
+    assert "switch over from" in preview.output
     with client.writing(INSTANCE) as record:
         stack.up()
     nodes = probe.assert_ready(kube, namespace, INSTANCE)
@@ -119,7 +119,7 @@ def test_a_setting_that_could_not_be_tried_stops_a_roll_at_the_first_and_is_corr
     assert "won't come up again if they restart before this is mended" in failed.output
     assert len(set(uids(kube, namespace).values()) - set(before.values())) == 1, "it stopped at the first"
     repaired = roll(stack, tiny(version="9.1"))
-    assert "replace its Pod, which couldn't start (CrashLoopBackOff)" in repaired.output
+    assert "replaced Pod that was not running (CrashLoopBackOff)" in repaired.output
     probe.assert_ready(kube, namespace, INSTANCE, shards=1)
     assert client.lost(INSTANCE, written) == []
 

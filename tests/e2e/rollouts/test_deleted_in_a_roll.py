@@ -35,8 +35,8 @@ def test_a_primary_that_is_deleted_in_a_roll_takes_no_data_with_it(sandbox: Sand
     # A cluster client that misses the new addresses of both servers never reconnects, so do not bound the gap.
     with client.writing(host, most_gap_ms=None) as record:
         running = stack.start("up", "--yes", "--skip-preview")
-        mark = running.until(lambda mark: "replace its Pod" in mark)
-        (gone,) = re.findall(r"s0-([01]): replace its Pod", mark)
+        mark = running.until(lambda mark: "replaced Pod" in mark)
+        (gone,) = re.findall(r"s0-([01]): replaced Pod", mark)
         kube.delete("pods", sandbox.namespace, f"{INSTANCE}-s0-{1 - int(gone)}")
         stack.finish(running, timeout_s=240)
     assert client.lost(host, [*written, *record.acknowledged]) == []

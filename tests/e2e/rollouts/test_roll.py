@@ -33,7 +33,7 @@ def uids(kube: Kube, namespace: str) -> dict[str, str]:
 
 def steps(done: Result) -> list[str]:
     """Return the rollout steps in the output, in order and without the duplicates in Pulumi's final summary."""
-    pattern = r"s\d+-\d+: (?:replace its Pod|take the primary's role over from s\d+-\d+)"
+    pattern = r"s\d+-\d+: (?:replaced Pod|take the primary's role over from s\d+-\d+)"
     return list(dict.fromkeys(re.findall(pattern, done.output)))
 
 
@@ -64,7 +64,7 @@ def test_changed_resources_replace_every_pod_in_order_and_lose_nothing(sandbox: 
     preview = stack.run("preview")
     for shard in range(3):
         assert re.search(
-            rf"replace Pods of shard {shard}: s{shard}-\d, then the role moves from s{shard}-\d", preview.output
+            rf"replace Pods of shard {shard}: s{shard}-\d, then switch over from s{shard}-\d", preview.output
         )
     with client.writing(INSTANCE) as record:
         result = stack.up(timeout_s=ROLL_S)
@@ -133,7 +133,7 @@ def test_a_stuck_roll_stops_at_the_first_pod_and_a_corrected_config_mends_it(san
     eventually("it comes back", lambda: uids(kube, namespace).get(other) not in (None, after[other]), timeout_s=60)
     stack.configure({INSTANCE: tiny(shards=2, resources=MORE_MEMORY)})
     repaired = stack.up(timeout_s=REPAIR_TIMEOUT_S)
-    first = [line for line in repaired.output.splitlines() if "replace its Pod" in line][:2]
+    first = [line for line in repaired.output.splitlines() if "replaced Pod" in line][:2]
     assert all("couldn't start" in line for line in first), first
     probe.assert_ready(kube, namespace, INSTANCE, shards=2)
     assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
@@ -202,7 +202,7 @@ def test_an_upgrade_with_one_more_shard_that_was_killed_can_do_without_the_shard
     stack.configure({INSTANCE: tiny(version="9.1", shards=2)})
     with client.writing(INSTANCE) as record:
         running = stack.start("up", "--yes", "--skip-preview")
-        running.until(lambda mark: "replace its Pod" in mark, timeout_s=ROLL_S)
+        running.until(lambda mark: "replaced Pod" in mark, timeout_s=ROLL_S)
         running.kill()
         stack.cancel()
         stack.configure({INSTANCE: tiny(version="9.1")})

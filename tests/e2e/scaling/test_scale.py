@@ -99,7 +99,7 @@ def test_a_scale_out_that_was_killed_and_reverted_loses_nothing(
         shards(stack, 3)
         running = stack.start("up", "--yes", "--skip-preview", f"--refresh={refresh}")
         if busy_ms:
-            running.until(lambda mark: f"{INSTANCE}-s4: asks for no Pod any more" in mark)
+            running.until(lambda mark: f"{INSTANCE}-s4 to 0: its shard is drained" in mark)
             probe.command(kube, formed.namespace, busy, f"CLIENT PAUSE {busy_ms} ALL")
         stack.finish(running)
     if busy_ms:  # the update may have finished before the pause ended

@@ -100,7 +100,7 @@ def test_slots_that_need_the_memory_of_new_pods_wait_for_these_and_others_make_r
     assert outs["layout"] == {f"s{shard}": own for shard, own in slots.items()}
     done = stage.done()
     moved = [number for number, line in enumerate(done) if "slots" in line and " to s0" in line]
-    replaced = [number for number, line in enumerate(done) if "replace its Pod" in line]
+    replaced = [number for number, line in enumerate(done) if "replaced Pod" in line]
     assert len(replaced) == 6
     assert moved
     assert max(replaced) < min(moved) if pods_first else max(moved) < min(replaced)

@@ -81,7 +81,7 @@ class Stage:
 
     def rolled(self) -> list[str]:
         """What a roll did, in its order."""
-        return [line for line in self.done() if "replace its Pod" in line or "role over" in line]
+        return [line for line in self.done() if "replaced Pod" in line or "role over" in line]
 
 
 def stages(
@@ -125,16 +125,16 @@ def test_every_pod_is_replaced_in_order_and_no_write_is_lost(stage: Stage, capsy
         line
         for shard in range(3)
         for line in (
-            f"s{shard}-1: replace its Pod",
+            f"s{shard}-1: replaced Pod",
             f"s{shard}-1: take the primary's role over from s{shard}-0",
-            f"s{shard}-0: replace its Pod",
+            f"s{shard}-0: replaced Pod",
         )
     ]
     assert outs["primaries"] == {f"s{shard}": f"sessions-s{shard}-1" for shard in range(3)}
     assert writer.lost() == []
     assert writer.acknowledged
     told = capsys.readouterr().err
-    assert "5 of 6 Pods are new" in told
+    assert "5 of 6 Pods updated" in told
     assert PASSWORD not in told
     assert {path for method, path in stage.fake.seen if method == "DELETE" and "/pods/" in path} == set(), "evicted"
 
@@ -143,7 +143,9 @@ def test_every_pod_is_replaced_in_order_and_no_write_is_lost(stage: Stage, capsy
 def test_a_preview_tells_what_will_be_replaced_in_which_order(stage: Stage, capsys: pytest.CaptureFixture[str]) -> None:
     found = SlotAssignmentProvider().diff("id", stage.outs, stage.inputs(workload_revision="r2"))
     assert found.changes
-    assert "to do: replace Pods of shard 0: s0-1, then the role moves from s0-0, then s0-0" in capsys.readouterr().err
+    assert (
+        "to do: replace Pods of shard 0: s0-1, then switch over from s0-0 to s0-1, then s0-0" in capsys.readouterr().err
+    )
 
 
 def test_outdated_pods_are_a_change_with_equal_inputs(stage: Stage) -> None:
@@ -161,12 +163,12 @@ def test_a_stuck_roll_stops_at_the_first_pod_and_a_corrected_one_mends_it_though
 ) -> None:
     stage.sets.broken = lambda revision: why if revision == BAD else ("", "")
     monkeypatch.setitem(pod_wait.STUCK_POD_TIMEOUT_S, why[0], 0.5)
-    monkeypatch.setattr(pod_wait, "POD_LOOK_S", 0.2)
+    monkeypatch.setattr(pod_wait, "POD_CHECK_INTERVAL_S", 0.2)
     stage.sets.declare(BAD)
     with pytest.raises(ConvergeFailed) as raised:
         stage.update(workload_revision=BAD)
     told = str(raised.value)
-    assert "Pods can't start: sessions-s0-1" in told, "it ended over that, and not when its time was up"
+    assert "Pods cannot start: sessions-s0-1" in told, "it ended over that, and not when its time was up"
     assert f"sessions-s0-1: {why[0]} ({why[1]})" in told
     assert "won't come up again if they restart before this is mended: s0-0 (the only copy of its shard" in told
     assert "s1-0 (primary)" in told
@@ -181,7 +183,7 @@ def test_a_stuck_roll_stops_at_the_first_pod_and_a_corrected_one_mends_it_though
     assert outs["phase"] == "Ready"
     assert set(stage.sets.revisions().values()) == {BETTER}
     first = [line for line in stage.rolled() if "couldn't start" in line]
-    assert first == [f"{member}: replace its Pod, which couldn't start ({why[0]})" for member in ("s0-1", "s1-1")]
+    assert first == [f"{member}: replaced Pod that was not running ({why[0]})" for member in ("s0-1", "s1-1")]
 
 
 def test_a_server_that_refused_a_setting_gets_a_new_pod_once_that_is_corrected(stage: Stage) -> None:
@@ -201,7 +203,7 @@ def test_a_server_that_refused_a_setting_gets_a_new_pod_once_that_is_corrected(s
     changed = {"managedFields": [{"time": "2026-01-01T00:00:00Z"}, {"time": "2026-01-02T00:00:00Z"}]}
     stage.fake.put("/api/v1/namespaces/valkey/configmaps/sessions-config", {"metadata": changed})
     assert stage.update()["phase"] == "Ready"
-    assert stage.rolled() == ["s0-1: replace its Pod, which couldn't start (CrashLoopBackOff)"]
+    assert stage.rolled() == ["s0-1: replaced Pod that was not running (CrashLoopBackOff)"]
 
 
 def test_a_roll_that_was_stopped_goes_on(stage: Stage) -> None:
@@ -226,7 +228,7 @@ def test_a_roll_that_is_stopped_after_each_step_is_finished(
 
     def keep_and_stop(account: ProgressReporter, steps: Sequence[CompletedStep]) -> None:
         keep(account, steps)
-        if any("replace its Pod" in step.message or "role over" in step.message for step in steps):
+        if any("replaced Pod" in step.message or "role over" in step.message for step in steps):
             raise Interrupted("pulumi is gone")
 
     for stage in stages(fake, 3, 1, line):
@@ -249,7 +251,7 @@ def test_a_roll_that_is_stopped_after_each_step_is_finished(
 def test_a_budget_is_waited_for_and_said(
     stage: Stage, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(rollout, "TOLD_AFTER_S", 0.2)
+    monkeypatch.setattr(rollout, "REPORT_REFUSAL_AFTER_S", 0.2)
     asked: list[str] = []
 
     def budget(path: str) -> str:
@@ -264,7 +266,7 @@ def test_a_budget_is_waited_for_and_said(
 
 
 def test_a_budget_that_never_agrees_ends_it(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rollout, "EVICT_S", 1.0)
+    monkeypatch.setattr(rollout, "EVICTION_TIMEOUT_S", 1.0)
     stage.fake.budget = lambda _path: "The disruption budget theirs needs 6 healthy pods and has 6 currently"
     stage.sets.declare("r2")
     with pytest.raises(ConvergeFailed, match=r"sessions-s0-1 couldn't be evicted for 1 s.*budget theirs") as raised:
@@ -281,7 +283,7 @@ def test_a_pod_that_leaves_and_never_started_uses_up_no_budget(stage: Stage) -> 
     stage.sets.declare("r2")
     assert stage.update(workload_revision="r2")["phase"] == "Ready"
     lines = stage.rolled()
-    assert lines[0] == "s0-1: replace its Pod"
+    assert lines[0] == "s0-1: replaced Pod"
     assert "role over" in lines[1], "one shard after the other all the same"
 
 
@@ -344,13 +346,13 @@ def test_several_shards_at_a_time_though_the_own_budget_allows_one(stage: Stage)
     stage.sets.declare("r2")
     stage.update(workload_revision="r2", parallel_shards=3.0)
     lines = stage.rolled()
-    assert lines[:3] == [f"s{shard}-1: replace its Pod" for shard in range(3)]
+    assert lines[:3] == [f"s{shard}-1: replaced Pod" for shard in range(3)]
     assert all("role over" in line for line in lines[3:6])
     assert set(stage.sets.revisions().values()) == {"r2"}
 
 
 def test_a_controller_that_takes_no_notice_is_told_of(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rollout, "OBSERVED_S", 0.5)
+    monkeypatch.setattr(rollout, "CONTROLLER_TIMEOUT_S", 0.5)
     one = stage.fake.objects[f"{SETS}/sessions-s1"]
     one["metadata"]["generation"], one["status"]["observedGeneration"] = 2, 1
     with pytest.raises(ConvergeFailed, match="hasn't taken notice of sessions-s1"):
@@ -362,7 +364,7 @@ def test_roles_go_where_they_are_declared_and_come_back_after_an_incident(
 ) -> None:
     wanted = {"primary_ordinals": {"0": 1.0, "2": 1.0}}
     assert SlotAssignmentProvider().diff("id", stage.outs, stage.inputs(**wanted)).changes
-    assert "to do: s0-1: take the primary's role over from s0-0" in capsys.readouterr().err
+    assert "to do: switch over from s0-0 to s0-1" in capsys.readouterr().err
     with Writer(stage.fleet) as writer:
         outs = stage.update(**wanted)
     assert outs["primaries"] == {"s0": "sessions-s0-1", "s1": "sessions-s1-0", "s2": "sessions-s2-1"}
@@ -409,7 +411,7 @@ def test_roles_are_spread_over_zones_and_once_they_are_nothing_moves(
     told = capsys.readouterr().err
     assert found.changes
     for shard in (1, 2):
-        assert f"to do: s{shard}-1: take the primary's role over from s{shard}-0" in told
+        assert f"to do: switch over from s{shard}-0 to s{shard}-1" in told
     with Writer(crowded.fleet) as writer:
         outs = crowded.update(**SPREAD)
     assert outs["primaries"] == {"s0": "sessions-s0-0", "s1": "sessions-s1-1", "s2": "sessions-s2-1"}
@@ -441,7 +443,7 @@ def test_roles_are_spread_again_after_an_incident(crowded: Stage, capsys: pytest
         seen = SlotAssignmentProvider().read("valkey/sessions", outs).outs or {}
     capsys.readouterr()
     assert SlotAssignmentProvider().diff("id", seen, crowded.inputs(**SPREAD)).changes is True
-    assert "to do: s2-1: take the primary's role over from s2-0" in capsys.readouterr().err
+    assert "to do: switch over from s2-0 to s2-1" in capsys.readouterr().err
     assert crowded.update(**SPREAD)["primaries"] == outs["primaries"]
 
 

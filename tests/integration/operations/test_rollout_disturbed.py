@@ -61,7 +61,7 @@ def test_the_last_copy_is_not_evicted_where_the_primary_is_lost_while_a_budget_r
 def test_who_came_back_empty_is_attached_while_a_budget_waits_for_it(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rollout, "EVICT_S", 15.0)
+    monkeypatch.setattr(rollout, "EVICTION_TIMEOUT_S", 15.0)
     empty, lost, healed = Member(2, 1), list[str](), list[str]()
 
     def budget(path: str) -> str:
@@ -79,7 +79,7 @@ def test_who_came_back_empty_is_attached_while_a_budget_waits_for_it(
 
 
 def test_who_comes_back_empty_while_a_role_moves_is_healed(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rollout, "HANDOVER_S", 15.0)
+    monkeypatch.setattr(rollout, "SWITCHOVER_TIMEOUT_S", 15.0)
     lost: list[Member] = []
 
     def planned(spec: Spec, view: View) -> Plan:

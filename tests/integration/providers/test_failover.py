@@ -93,7 +93,7 @@ def test_a_machine_that_is_busy_for_a_moment_is_no_drift(stage: Stage, monkeypat
 def test_every_pod_is_replaced_in_order_and_no_write_is_lost(stage: Stage, capsys: pytest.CaptureFixture[str]) -> None:
     stage.create()
     assert stage.told(capsys, workload_revision="r2") == [
-        "to do: replace Pods: s0-2, then s0-1, then the role moves from s0-0 to s0-1, then s0-0"
+        "to do: replace Pods: s0-2, then s0-1, then switch over from s0-0 to s0-1, then s0-0"
     ]
     stage.sets.declare("r2")
     with Writer(stage.dataset) as writer:
@@ -102,11 +102,11 @@ def test_every_pod_is_replaced_in_order_and_no_write_is_lost(stage: Stage, capsy
         writer.await_more()
     assert outs["phase"] == "Ready"
     assert set(stage.sets.revisions().values()) == {"r2"}
-    assert [line for line in stage.done() if "replace its Pod" in line or "role over" in line] == [
-        "s0-2: replace its Pod",
-        "s0-1: replace its Pod",
+    assert [line for line in stage.done() if "replaced Pod" in line or "role over" in line] == [
+        "s0-2: replaced Pod",
+        "s0-1: replaced Pod",
         "s0-0: hand the primary's role over to s0-1",
-        "s0-0: replace its Pod",
+        "s0-0: replaced Pod",
     ]
     assert outs["primary"] == "sessions-s0-1"
     assert stage.behind("rw") == ("sessions-s0-1",)
@@ -130,8 +130,8 @@ def test_another_plan_is_made_where_a_replica_is_lost_while_a_budget_refuses(sta
     stage.sets.declare("r2")
     assert stage.update(workload_revision="r2")["phase"] == "Ready"
     assert refused[0].endswith("sessions-s0-2")
-    replaced = [line for line in stage.done() if "replace its Pod" in line]
-    assert replaced == [f"{member}: replace its Pod" for member in (SECOND, THIRD, FIRST)]
+    replaced = [line for line in stage.done() if "replaced Pod" in line]
+    assert replaced == [f"{member}: replaced Pod" for member in (SECOND, THIRD, FIRST)]
 
 
 def test_a_preview_after_a_roll_that_failed_or_was_killed_names_the_pods_that_are_left(
@@ -143,13 +143,13 @@ def test_a_preview_after_a_roll_that_failed_or_was_killed_names_the_pods_that_ar
     # Taken back, only the one that it reached is replaced; gone on with, the others are.
     assert stage.told(capsys) == ["to do: replace Pods: s0-2"]
     assert stage.told(capsys, workload_revision="r2") == [
-        "to do: replace Pods: s0-1, then the role moves from s0-0 to s0-1, then s0-0"
+        "to do: replace Pods: s0-1, then switch over from s0-0 to s0-1, then s0-0"
     ]
 
 
 def test_the_role_goes_to_where_it_is_declared(stage: Stage, capsys: pytest.CaptureFixture[str]) -> None:
     stage.create()
-    assert stage.told(capsys, primary_ordinal=2.0) == ["to do: primary: s0-0 → s0-2"]
+    assert stage.told(capsys, primary_ordinal=2.0) == ["to do: switch over from s0-0 to s0-2"]
     assert stage.update(primary_ordinal=2.0)["primary"] == "sessions-s0-2"
     assert stage.behind("rw") == ("sessions-s0-2",)
     assert stage.behind("ro") == ("sessions-s0-0", "sessions-s0-1")
@@ -162,7 +162,7 @@ def test_a_token_moves_the_role_once(stage: Stage, capsys: pytest.CaptureFixture
     assert stage.outs["primary"] == "sessions-s0-0"  # With the first `up` there was nothing to hand over.
     stage.create(handover={"to": "any", "token": "before"})
     assert stage.outs["primary"] == "sessions-s0-0"
-    assert stage.told(capsys, handover={"to": "any", "token": "today"}) == ["to do: primary: s0-0 → s0-1"]
+    assert stage.told(capsys, handover={"to": "any", "token": "today"}) == ["to do: switch over from s0-0 to s0-1"]
     assert stage.update(handover={"to": "any", "token": "today"})["primary"] == "sessions-s0-1"
     assert stage.update(handover={"to": "any", "token": "today"})["primary"] == "sessions-s0-1"
     assert stage.update(handover={"to": "2", "token": "tomorrow"})["primary"] == "sessions-s0-2"
@@ -180,7 +180,7 @@ def test_a_roll_moves_the_role_for_a_token_too(stage: Stage) -> None:
 def test_a_roll_gives_the_role_at_once_to_whom_a_token_names(stage: Stage, capsys: pytest.CaptureFixture[str]) -> None:
     stage.create()
     asked = {"workload_revision": "r2", "handover": {"to": "2", "token": "today"}}
-    assert "the role moves from s0-0 to s0-2, then s0-0" in stage.told(capsys, **asked)[0]
+    assert "switch over from s0-0 to s0-2, then s0-0" in stage.told(capsys, **asked)[0]
     stage.sets.declare("r2")
     assert stage.update(**asked)["primary"] == "sessions-s0-2"
     assert [line for line in stage.done() if "role over" in line] == ["s0-0: hand the primary's role over to s0-2"]
@@ -211,7 +211,7 @@ def test_a_primary_whose_pod_lost_a_label_gets_it_back_and_stays_the_primary(sta
     lose_label(stage, FIRST)
     assert stage.changes() is True
     assert stage.update()["primary"] == "sessions-s0-0"
-    again = "sessions-s0-0: has app.kubernetes.io/instance=sessions again, by which its StatefulSet selects it"
+    again = "restored selector labels of Pod sessions-s0-0: app.kubernetes.io/instance=sessions"
     assert again in stage.done()
 
 

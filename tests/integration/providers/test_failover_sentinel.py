@@ -25,7 +25,7 @@ from valkeyctl.dataplane.errors import DeadlineExceeded
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.labels import REVISION_ANNOTATION
 from valkeyctl.operations.progress import ConvergeFailed
-from valkeyctl.operations.sentinel_rollout import set_of
+from valkeyctl.operations.sentinel_rollout import sentinel_set_of
 from valkeyctl.providers.failover import PrimaryAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
 from valkeyctl.providers.sentinels import SentinelMonitorProvider
@@ -191,8 +191,8 @@ def test_a_roll_hands_over_with_the_sentinels_and_loses_no_write(stage: Stage, s
         writer.await_more()
     assert outs["phase"] == "Ready"
     assert {stage.sets.revisions()[f"sessions-s0-{ordinal}"] for ordinal in range(3)} == {"r2"}
-    assert [line for line in stage.done() if "replace its Pod" in line] == [
-        f"s0-{ordinal}: replace its Pod" for ordinal in (2, 1, 0)
+    assert [line for line in stage.done() if "replaced Pod" in line] == [
+        f"s0-{ordinal}: replaced Pod" for ordinal in (2, 1, 0)
     ]
     assert outs["primary"] == "sessions-s0-1"
     assert sentinels.named() == {host(stage, SECOND)}
@@ -413,13 +413,13 @@ def test_the_set_waits_for_all_to_answer_and_is_started_anew_with_a_changed_pass
     )
     assert line in capsys.readouterr().err
     # None of them is before the servers let in who has the new one.
-    watched_by = {"volumes": [{"name": "sentinel", "secret": {"secretName": "sessions-sentinel"}}]}
+    monitored_servers = {"volumes": [{"name": "sentinel", "secret": {"secretName": "sessions-sentinel"}}]}
     ports = {"containers": [{"name": "server", "ports": [{"name": "valkey", "containerPort": PORT}]}]}
     for member in (FIRST, SECOND, THIRD):
-        stage.fake.objects[f"{PODS}/sessions-{member}"]["spec"] |= {**watched_by, **ports}
+        stage.fake.objects[f"{PODS}/sessions-{member}"]["spec"] |= {**monitored_servers, **ports}
     stage.dataset.ask(FIRST, "ACL", "SETUSER", "_sentinel", "on", ">changed by hand", "+ping")
-    with set_of(declared).doors() as doors:
-        assert doors.shut_servers() == ["sessions-s0-1", "sessions-s0-2"]
+    with sentinel_set_of(declared).connect() as connections:
+        assert connections.servers_rejecting_password() == ["sessions-s0-1", "sessions-s0-2"]
 
 
 def test_sentinels_alone_keep_an_instance_from_another_language(stage: Stage, sentinels: Sentinels) -> None:

@@ -11,7 +11,16 @@ from valkeyctl.dataplane.cluster.rollout import plan_roles, upgraded_first
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.plan import Round
 from valkeyctl.dataplane.slots import planned_layout
-from valkeyctl.operations.rollout_plan import Finished, MoveRoles, Next, PodState, Replace, Terms, plan_roll
+from valkeyctl.operations.rollout_plan import (
+    Finished,
+    ObservedCluster,
+    Replace,
+    RolloutPod,
+    RolloutStep,
+    SwitchPrimaries,
+    Terms,
+    plan_rollout,
+)
 
 MOST_STEPS = 200
 
@@ -26,20 +35,20 @@ class Scene:
 
     spec: Spec
     world: World
-    pods: dict[Member, PodState]
+    pods: dict[Member, RolloutPod]
     terms: Terms = field(default_factory=Terms)
     replaced: list[Member] = field(default_factory=list[Member])
     moved: list[Member] = field(default_factory=list[Member])
 
-    def next(self) -> Next:
-        return plan_roll(self.spec, self.world.view(), self.pods, self.terms)
+    def next(self) -> RolloutStep:
+        return plan_rollout(ObservedCluster(self.spec, self.world.view()), self.pods, self.terms)
 
     def declare(self, spec: Spec, version: str) -> None:
         """Change the shards and the version at once. New members start with the new version."""
         self.world.version = version
         self.world.become(replace(spec, primaries={}, persistent=False))
         self.spec = replace(spec, leaving=self.world.spec.leaving)
-        self.pods = {m: PodState(m, outdated=self.world.at(m).version != version) for m in spec.members}
+        self.pods = {m: RolloutPod(m, outdated=self.world.at(m).version != version) for m in spec.members}
 
     def plan(self) -> Plan:
         """Return the data plane's plan as it is computed during a rolling update."""
@@ -57,18 +66,18 @@ class Scene:
             self.world.settle()
         self.world.settle()
 
-    def take(self, step: Next) -> None:
+    def take(self, step: RolloutStep) -> None:
         """Apply one rollout step, check that it is safe, and reconcile."""
         if isinstance(step, Replace):
             self.judge(step)
             for member in step.members:
                 self.replaced.append(member)
-                self.pods[member] = PodState(member)
+                self.pods[member] = RolloutPod(member)
                 self.world.fresh(member)
             self.world.settle()
-            if not step.loses:
+            if not step.loses_data:
                 self.world.check()
-        elif isinstance(step, MoveRoles):
+        elif isinstance(step, SwitchPrimaries):
             wanted = replace(self.spec, primaries=step.primaries)
             while isinstance(next_plan := plan_roles(wanted, self.world.view()), Round) and next_plan.actions:
                 for action in next_plan.actions:
@@ -81,7 +90,7 @@ class Scene:
 
     def judge(self, step: Replace) -> None:
         """Raise `Unsafe` if the step replaces a primary that has replicas, a last copy, or too many Pods at once."""
-        running = [member for member in step.members if self.pods[member].runs]
+        running = [member for member in step.members if self.pods[member].running]
         shards = {member.shard for member in running}
         if len(shards) != len(running) or len(shards) > self.terms.parallel_shards:
             raise Unsafe(f"{len(running)} running Pods of {len(shards)} shards at once")
@@ -93,9 +102,9 @@ class Scene:
         if owners and not (self.spec.persistent or self.spec.accept_data_loss):
             raise Unsafe("a last copy")
 
-    def roll(self) -> list[Next]:
+    def roll(self) -> list[RolloutStep]:
         """Run the rolling update to completion, and return its steps."""
-        taken: list[Next] = []
+        taken: list[RolloutStep] = []
         while not isinstance(step := self.next(), Finished):
             taken.append(step)
             assert len(taken) < MOST_STEPS, taken[-3:]
@@ -105,5 +114,5 @@ class Scene:
 
 def scene(spec: Spec, *, parallel: int = 1, outdated: bool = True, version: str = "9.1.2") -> Scene:
     world = formed(replace(spec, primaries={}, persistent=False), version=version)
-    pods = {member: PodState(member, outdated=outdated) for member in spec.members}
+    pods = {member: RolloutPod(member, outdated=outdated) for member in spec.members}
     return Scene(spec, world, pods, Terms(parallel))

@@ -17,7 +17,7 @@ from valkeyctl.dataplane.plan import Done, Round
 from valkeyctl.dataplane.steps import Switchover
 from valkeyctl.dataplane.view import ReplicaLink
 from valkeyctl.kube.workloads import Placement
-from valkeyctl.operations.primary_placement import Roles, spread, spread_roles
+from valkeyctl.operations.primary_placement import ShardRoles, spread, with_spread_primaries
 
 Table = dict[int, list[str]]
 
@@ -30,9 +30,9 @@ def at(table: Table, zones: Mapping[str, str] | None = None) -> Placement:
     return Placement(nodes, {node: node[0].upper() for node in nodes.values()} if zones is None else zones)
 
 
-def everybody(table: Table, primaries: Mapping[int, int], **more: object) -> Roles:
+def everybody(table: Table, primaries: Mapping[int, int], **more: object) -> ShardRoles:
     able = {shard: range(len(mine)) for shard, mine in table.items()}
-    return replace(Roles(primaries, able), **more)  # type: ignore[arg-type]
+    return replace(ShardRoles(primaries, able), **more)  # type: ignore[arg-type]
 
 
 # --- tables ----------------------------------------------------------------------------------------------------------
@@ -69,15 +69,15 @@ def test_nodes_of_a_zone_that_must_have_them_share_them() -> None:
 
 
 def test_what_a_person_names_goes_first_and_the_others_make_room() -> None:
-    assert spread(everybody(RING, {0: 0, 1: 0, 2: 0}, fixed={0: 1}), at(RING)) == {0: 1, 1: 1, 2: 1}
+    assert spread(everybody(RING, {0: 0, 1: 0, 2: 0}, pinned={0: 1}), at(RING)) == {0: 1, 1: 1, 2: 1}
     # Also where it is named for one that isn't in sync, or of which it isn't known where it is.
-    assert spread(Roles({0: 0, 1: 0}, fixed={0: 1}), at({0: ["a", ""], 1: ["b", "a"]})) == {0: 1, 1: 0}
+    assert spread(ShardRoles({0: 0, 1: 0}, pinned={0: 1}), at({0: ["a", ""], 1: ["b", "a"]})) == {0: 1, 1: 0}
 
 
 def test_who_is_not_in_sync_is_not_chosen() -> None:
     able = {0: [0, 1], 1: [0], 2: [0, 1]}
-    assert spread(Roles({0: 0, 1: 0, 2: 1}, able), at(RING)) == {0: 0, 1: 0, 2: 0}
-    assert spread(Roles({0: 0, 1: 0, 2: 0}, {0: [0], 1: [0], 2: [0]}), at(SAME)) == {0: 0, 1: 0, 2: 0}
+    assert spread(ShardRoles({0: 0, 1: 0, 2: 1}, able), at(RING)) == {0: 0, 1: 0, 2: 0}
+    assert spread(ShardRoles({0: 0, 1: 0, 2: 0}, {0: [0], 1: [0], 2: [0]}), at(SAME)) == {0: 0, 1: 0, 2: 0}
 
 
 def test_ordinal_zero_is_preferred_where_the_spread_is_as_good() -> None:
@@ -108,7 +108,7 @@ def test_nodes_without_a_zone_are_zones_of_their_own() -> None:
 
 
 @st.composite
-def clusters(draw: st.DrawFn) -> tuple[Roles, Placement]:
+def clusters(draw: st.DrawFn) -> tuple[ShardRoles, Placement]:
     shards, members = draw(st.integers(1, 5)), draw(st.integers(1, 3))
     names = [f"n{number}" for number in range(draw(st.integers(1, 5)))]
     zones = {name: draw(st.sampled_from(["x", "y", "z", ""])) for name in names}
@@ -118,17 +118,17 @@ def clusters(draw: st.DrawFn) -> tuple[Roles, Placement]:
         for ordinal in range(members)
     }
     ordinal = st.integers(0, members - 1)
-    roles = Roles(
+    roles = ShardRoles(
         primaries={shard: draw(ordinal) for shard in range(shards)},
-        able={shard: draw(st.sets(ordinal)) for shard in range(shards)},
-        fixed=draw(st.dictionaries(st.integers(0, shards - 1), ordinal, max_size=2)),
+        eligible={shard: draw(st.sets(ordinal)) for shard in range(shards)},
+        pinned=draw(st.dictionaries(st.integers(0, shards - 1), ordinal, max_size=2)),
         prefer_zero=draw(st.booleans()),
     )
     known = {member: node for member, node in nodes.items() if node}
     return roles, Placement(known, {name: zone for name, zone in zones.items() if zone})
 
 
-def judged(roles: Roles, placement: Placement, chosen: Mapping[int, int]) -> tuple[int, ...]:
+def judged(roles: ShardRoles, placement: Placement, chosen: Mapping[int, int]) -> tuple[int, ...]:
     """How bad a choice is: what comes first counts most."""
     nodes = [placement.nodes.get(Member(s, o), f"?{s}-{o}") for s, o in chosen.items()]
     places = Counter(("zone", placement.zones[node]) if node in placement.zones else ("node", node) for node in nodes)
@@ -141,12 +141,12 @@ def judged(roles: Roles, placement: Placement, chosen: Mapping[int, int]) -> tup
     )
 
 
-def all_ways(roles: Roles, placement: Placement) -> list[dict[int, int]]:
+def all_ways(roles: ShardRoles, placement: Placement) -> list[dict[int, int]]:
     """Every choice that is allowed."""
     options = [
-        [roles.fixed[shard]]
-        if shard in roles.fixed
-        else [now, *(o for o in sorted(roles.able[shard]) if o != now and Member(shard, o) in placement.nodes)]
+        [roles.pinned[shard]]
+        if shard in roles.pinned
+        else [now, *(o for o in sorted(roles.eligible[shard]) if o != now and Member(shard, o) in placement.nodes)]
         for shard, now in roles.primaries.items()
     ]
     return [dict(zip(roles.primaries, ordinals, strict=True)) for ordinals in product(*options)]
@@ -154,7 +154,7 @@ def all_ways(roles: Roles, placement: Placement) -> list[dict[int, int]]:
 
 @given(clusters())
 @settings(max_examples=300)
-def test_no_other_way_is_better(cluster: tuple[Roles, Placement]) -> None:
+def test_no_other_way_is_better(cluster: tuple[ShardRoles, Placement]) -> None:
     roles, placement = cluster
     chosen, ways = spread(roles, placement), all_ways(roles, placement)
     assert chosen in ways
@@ -163,20 +163,22 @@ def test_no_other_way_is_better(cluster: tuple[Roles, Placement]) -> None:
 
 @given(clusters())
 @settings(max_examples=100)
-def test_planned_again_at_the_result_nothing_moves(cluster: tuple[Roles, Placement]) -> None:
+def test_planned_again_at_the_result_nothing_moves(cluster: tuple[ShardRoles, Placement]) -> None:
     roles, placement = cluster
     chosen = spread(roles, placement)
     # A former primary is in sync again by then.
-    able = {shard: {*mine, roles.primaries[shard]} for shard, mine in roles.able.items()}
-    widened = spread(replace(roles, primaries=chosen, able=able), placement)
+    able = {shard: {*mine, roles.primaries[shard]} for shard, mine in roles.eligible.items()}
+    widened = spread(replace(roles, primaries=chosen, eligible=able), placement)
     assert widened == chosen
 
 
 @given(clusters())
 @settings(max_examples=100)
-def test_roles_move_only_where_the_load_gets_better_or_ordinals_demand_it(cluster: tuple[Roles, Placement]) -> None:
+def test_roles_move_only_where_the_load_gets_better_or_ordinals_demand_it(
+    cluster: tuple[ShardRoles, Placement],
+) -> None:
     roles, placement = cluster
-    if roles.fixed:
+    if roles.pinned:
         return
     chosen = spread(roles, placement)
     before, after = (judged(roles, placement, way)[:3] for way in (roles.primaries, chosen))
@@ -209,7 +211,7 @@ ON_A: Table = {0: ["a", "b"], 1: ["a", "c"], 2: ["a", "b"]}
 def test_the_specification_names_who_is_to_be_primary_and_handovers_get_there() -> None:
     world, placement = formed(SPEC), at(ON_A)
     for _ in range(10):
-        spec = spread_roles(SPEC, world.view(), placement, prefer_zero=False)
+        spec = with_spread_primaries(SPEC, world.view(), placement, prefer_zero=False)
         if isinstance(what := plan(spec, world.view()), Done):
             break
         assert isinstance(what, Round)
@@ -226,17 +228,17 @@ def test_while_anything_else_is_to_be_done_no_role_is_spread() -> None:
     declared = replace(SPEC, primaries={1: 0})
     view, placement = formed(SPEC).view(), at(ON_A)
     down = change(view, Member(2, 1), link=ReplicaLink(up=False, syncing=False, was_up=True))
-    assert spread_roles(declared, down, placement, prefer_zero=False) == declared
-    assert spread_roles(declared, absent(view, Member(1, 1)), placement, prefer_zero=False) == declared
+    assert with_spread_primaries(declared, down, placement, prefer_zero=False) == declared
+    assert with_spread_primaries(declared, absent(view, Member(1, 1)), placement, prefer_zero=False) == declared
 
 
 def test_a_role_that_is_named_moves_there_and_the_others_are_spread_around_it() -> None:
-    spec = spread_roles(replace(SPEC, primaries={0: 1}), formed(SPEC).view(), at(ON_A), prefer_zero=False)
+    spec = with_spread_primaries(replace(SPEC, primaries={0: 1}), formed(SPEC).view(), at(ON_A), prefer_zero=False)
     assert spec.primaries == {0: 1, 1: 1, 2: 0}
 
 
 def test_no_role_is_spread_to_who_would_refuse_writes() -> None:
     view = formed(SPEC).view()
     full = change(view, Member(1, 1), disk_trouble="the append-only file couldn't be written to")
-    assert spread_roles(SPEC, view, at(ON_A), prefer_zero=False).primaries[1] == 1
-    assert spread_roles(SPEC, full, at(ON_A), prefer_zero=False).primaries[1] == 0
+    assert with_spread_primaries(SPEC, view, at(ON_A), prefer_zero=False).primaries[1] == 1
+    assert with_spread_primaries(SPEC, full, at(ON_A), prefer_zero=False).primaries[1] == 0

@@ -18,27 +18,28 @@ from valkeyctl.dataplane.view import View
 from valkeyctl.operations.rollout_plan import (
     Await,
     Finished,
-    MoveRoles,
-    Next,
-    PodState,
+    ObservedCluster,
     Refuse,
     Replace,
+    RolloutPod,
+    RolloutStep,
+    SwitchPrimaries,
     Terms,
     at_risk,
     forecast,
-    plan_roll,
+    plan_rollout,
 )
 
 S00, S01, S10, S11, S20, S21 = spec_of(3, 1).members
 
 
-def following(made: Scene, view: View | None = None, **changes: object) -> Next:
-    """The next step; `changes` are facts of Pods by their name, as in `s0_1={"runs": False}`."""
+def following(made: Scene, view: View | None = None, **changes: object) -> RolloutStep:
+    """The next step; `changes` are facts of Pods by their name, as in `s0_1={"running": False}`."""
     pods = dict(made.pods)
     for name, facts in changes.items():
         member = Member(*(int(part) for part in name.removeprefix("s").split("_")))
         pods[member] = replace(pods[member], **facts)  # type: ignore[arg-type]
-    return plan_roll(made.spec, view or made.world.view(), pods, made.terms)
+    return plan_rollout(ObservedCluster(made.spec, view or made.world.view()), pods, made.terms)
 
 
 # --- the order -------------------------------------------------------------------------------------------------------
@@ -51,33 +52,38 @@ def test_nothing_outdated_is_nothing_to_do() -> None:
 def test_shard_by_shard_replicas_then_the_role_then_the_former_primary() -> None:
     made = scene(spec_of(3, 1))
     assert made.roll() == [
-        *(Replace((S01,)), MoveRoles({0: 1}), Replace((S00,))),
-        *(Replace((S11,)), MoveRoles({1: 1}), Replace((S10,))),
-        *(Replace((S21,)), MoveRoles({2: 1}), Replace((S20,))),
+        *(Replace((S01,)), SwitchPrimaries({0: 1}), Replace((S00,))),
+        *(Replace((S11,)), SwitchPrimaries({1: 1}), Replace((S10,))),
+        *(Replace((S21,)), SwitchPrimaries({2: 1}), Replace((S20,))),
     ]
 
 
 def test_several_replicas_go_one_after_the_other() -> None:
     made = scene(spec_of(3, 2))
     first = made.roll()[:4]
-    assert first == [Replace((Member(0, 2),)), Replace((Member(0, 1),)), MoveRoles({0: 1}), Replace((Member(0, 0),))]
+    assert first == [
+        Replace((Member(0, 2),)),
+        Replace((Member(0, 1),)),
+        SwitchPrimaries({0: 1}),
+        Replace((Member(0, 0),)),
+    ]
 
 
 def test_the_live_primary_is_asked_for_and_not_taken_from_the_ordinal() -> None:
     made = scene(spec_of(3, 1))
-    made.take(MoveRoles({0: 1}))
+    made.take(SwitchPrimaries({0: 1}))
     assert following(made) == Replace((S00,))
 
 
 def test_a_shard_that_was_begun_comes_first() -> None:
     made = scene(spec_of(3, 1))
-    assert following(made, s2_1={"outdated": False}) == MoveRoles({2: 1})
+    assert following(made, s2_1={"outdated": False}) == SwitchPrimaries({2: 1})
 
 
 def test_roles_that_are_declared_are_moved_to_where_they_are_to_be_in_the_end() -> None:
     made = scene(spec_of(3, 2, primaries={0: 2}))
     pods = {m: replace(pod, outdated=m.ordinal == 0) for m, pod in made.pods.items()}
-    assert plan_roll(made.spec, made.world.view(), pods, made.terms) == MoveRoles({0: 2})
+    assert plan_rollout(ObservedCluster(made.spec, made.world.view()), pods, made.terms) == SwitchPrimaries({0: 2})
 
 
 def test_as_many_shards_at_a_time_as_declared() -> None:
@@ -86,7 +92,7 @@ def test_as_many_shards_at_a_time_as_declared() -> None:
     steps = made.roll()
     assert steps[:3] == [
         Replace((Member(0, 1), Member(1, 1))),
-        MoveRoles({0: 1, 1: 1}),
+        SwitchPrimaries({0: 1, 1: 1}),
         Replace((Member(0, 0), Member(1, 0))),
     ]
     assert len(steps) == 9
@@ -98,15 +104,15 @@ def test_as_many_shards_at_a_time_as_declared() -> None:
 def test_outdated_pods_that_do_not_run_go_first_and_all_at_once() -> None:
     made = scene(spec_of(3, 1))
     view = absent(made.world.view(), S01, S10)
-    stopped = {"runs": False}
-    assert following(made, view, s0_1=stopped, s1_0=stopped) == Replace((S01, S10), idle=True)
+    stopped = {"running": False}
+    assert following(made, view, s0_1=stopped, s1_0=stopped) == Replace((S01, S10), not_running=True)
 
 
 def test_a_pod_of_the_newest_template_that_does_not_run_stops_the_roll() -> None:
     made = scene(spec_of(3, 1))
-    step = following(made, absent(made.world.view(), S01), s0_1={"runs": False, "outdated": False})
+    step = following(made, absent(made.world.view(), S01), s0_1={"running": False, "outdated": False})
     assert isinstance(step, Await)
-    assert "s0-1" in step.why
+    assert "s0-1" in step.reason
 
 
 @pytest.mark.parametrize("facts", [{"terminating": True}, {"exists": False}])
@@ -152,24 +158,24 @@ def test_shards_that_leave_are_emptied_first_and_are_no_part_of_the_roll() -> No
     before = spec_of(6, 1)
     world = formed(before)
     world.become(replace(spec_of(3, 1), layout=planned_layout(3, before.layout)))
-    pods = {member: PodState(member, outdated=True) for member in world.spec.members}
+    pods = {member: RolloutPod(member, outdated=True) for member in world.spec.members}
     waited: set[int] = set()
     while isinstance(what := plan(world.spec, world.view()), Round):
-        step = plan_roll(world.spec, world.view(), pods, Terms())
+        step = plan_rollout(ObservedCluster(world.spec, world.view()), pods, Terms())
         assert isinstance(step, Await)
         waited |= {action.member.shard for action in what.actions}
         for action in sorted(what.actions, key=lambda action: action.member.shard)[:2]:
             world.take(action)
         world.settle()
     assert waited > {3, 4, 5}
-    assert plan_roll(world.spec, world.view(), pods, Terms()) == Replace((S01,))
+    assert plan_rollout(ObservedCluster(world.spec, world.view()), pods, Terms()) == Replace((S01,))
 
 
 def test_a_shard_without_slots_is_rolled_without_a_handover() -> None:
     made = scene(with_spare(spec_of(3, 1), 0))
     assert made.roll()[:3] == [Replace((S01,)), Replace((S00,)), Replace((S11,))]
     alone = scene(with_spare(spec_of(3, 0, accept_data_loss=True), 2))
-    assert alone.roll() == [Replace((S00,), loses=True), Replace((S10,), loses=True), Replace((S20,))]
+    assert alone.roll() == [Replace((S00,), loses_data=True), Replace((S10,), loses_data=True), Replace((S20,))]
 
 
 def test_an_outdated_server_of_a_shard_without_slots_that_does_not_answer_is_replaced() -> None:
@@ -183,7 +189,7 @@ def test_an_outdated_server_of_a_shard_without_slots_that_does_not_answer_is_rep
 def test_an_only_copy_needs_consent() -> None:
     step = following(scene(spec_of(3, 0)))
     assert isinstance(step, Refuse)
-    assert "s0-0 has the only copy" in step.reason
+    assert "s0-0 has the only copy" in step.cause
     assert "allowDataLoss: true" in step.remedy
 
 
@@ -191,12 +197,12 @@ def test_an_only_copy_that_a_volume_keeps_is_replaced_one_at_a_time() -> None:
     made = scene(spec_of(3, 0, persistent=True), parallel=3)
     assert following(made) == Replace((S00,))
     begun = change(made.world.view(), S00, writes_log=True)
-    assert following(made, begun) == Await("s0-0's append-only file is still being written")
+    assert following(made, begun) == Await("s0-0 is still writing its AOF")
 
 
 def test_with_consent_an_only_copy_goes_and_that_is_said() -> None:
     made = scene(spec_of(3, 0, accept_data_loss=True), parallel=3)
-    assert following(made) == Replace((S00,), loses=True)
+    assert following(made) == Replace((S00,), loses_data=True)
     assert len(made.roll()) == 3
 
 
@@ -215,7 +221,7 @@ def test_no_older_server_is_given_the_data_of_a_newer_one() -> None:
     made.terms = Terms(version=(8, 1))
     step = following(made)
     assert isinstance(step, Refuse)
-    assert "run Valkey 9.1.2 and 8.1 is declared" in step.reason
+    assert "from Valkey 9.1.2 to 8.1" in step.what
 
 
 @pytest.mark.parametrize(("persistent", "refused"), [(False, False), (True, True)])
@@ -231,8 +237,8 @@ def test_an_upgrade_that_only_reached_a_replica_is_taken_back_unless_its_volume_
 
 def test_a_former_primary_that_cannot_follow_the_newer_one_is_replaced() -> None:
     made = scene(spec_of(3, 1))
-    made.pods[S01] = PodState(S01)
-    made.take(MoveRoles({0: 1}))
+    made.pods[S01] = RolloutPod(S01)
+    made.take(SwitchPrimaries({0: 1}))
     link = made.world.view().nodes[S00].link
     assert link is not None
     view = change(made.world.view(), S00, link=replace(link, up=False))
@@ -244,47 +250,49 @@ def test_a_former_primary_that_cannot_follow_the_newer_one_is_replaced() -> None
 
 def test_who_would_not_come_up_again_is_named_with_the_last_copies_first() -> None:
     made = scene(spec_of(3, 1))
-    pods = {**made.pods, S11: replace(made.pods[S11], outdated=False, runs=False)}
-    told = at_risk(made.spec, absent(made.world.view(), S11), pods)
-    assert "s1-0 (the only copy of its shard that answers), s0-0 (primary), s2-0 (primary), s0-1, s2-1" in told
-    assert at_risk(made.spec, made.world.view(), made.pods) == "", "no new Pod has failed"
+    pods = {**made.pods, S11: replace(made.pods[S11], outdated=False, running=False)}
+    told = at_risk(ObservedCluster(made.spec, absent(made.world.view(), S11)), pods)
+    assert "s1-0 (only reachable copy), s0-0 (primary), s2-0 (primary), s0-1, s2-1" in told
+    assert at_risk(ObservedCluster(made.spec, made.world.view()), made.pods) == "", "no new Pod has failed"
 
 
 def test_a_forecast_names_pods_in_order_and_the_roles_that_move() -> None:
     made = scene(spec_of(3, 2))
-    pods = {**made.pods, Member(2, 1): replace(made.pods[Member(2, 1)], runs=False)}
-    assert forecast(made.spec, made.world.view(), pods) == (
-        "replace at once the Pods that don't run: s2-1",
-        "replace Pods of shard 2: s2-2, then the role moves from s2-0, then s2-0",
-        "replace Pods of shard 0: s0-2, then s0-1, then the role moves from s0-0, then s0-0",
-        "replace Pods of shard 1: s1-2, then s1-1, then the role moves from s1-0, then s1-0",
+    pods = {**made.pods, Member(2, 1): replace(made.pods[Member(2, 1)], running=False)}
+    assert forecast(ObservedCluster(made.spec, made.world.view()), pods) == (
+        "replace Pods that are not running: s2-1",
+        "replace Pods of shard 2: s2-2, then switch over from s2-0 to s2-1, then s2-0",
+        "replace Pods of shard 0: s0-2, then s0-1, then switch over from s0-0 to s0-1, then s0-0",
+        "replace Pods of shard 1: s1-2, then s1-1, then switch over from s1-0 to s1-1, then s1-0",
     )
-    begun = {**made.pods, Member(2, 2): PodState(Member(2, 2))}
-    assert forecast(made.spec, made.world.view(), begun)[0].startswith("replace Pods of shard 2: s2-1, then the role")
-    current = {m: PodState(m) for m in made.spec.members}
-    assert forecast(made.spec, made.world.view(), current) == ()
+    begun = {**made.pods, Member(2, 2): RolloutPod(Member(2, 2))}
+    assert forecast(ObservedCluster(made.spec, made.world.view()), begun)[0].startswith(
+        "replace Pods of shard 2: s2-1, then switch over"
+    )
+    current = {m: RolloutPod(m) for m in made.spec.members}
+    assert forecast(ObservedCluster(made.spec, made.world.view()), current) == ()
     placed = replace(made.spec, primaries={0: 0, 1: 2})
-    assert forecast(placed, made.world.view(), current) == ("s1-2: take the primary's role over from s1-0",)
+    assert forecast(ObservedCluster(placed, made.world.view()), current) == ("switch over from s1-0 to s1-2",)
 
 
 def test_a_forecast_of_a_roll_tells_where_declared_roles_end_up() -> None:
     made = scene(spec_of(3, 1))
     placed = replace(made.spec, primaries={0: 0, 1: 1, 2: 1})
-    pods = {**made.pods, S20: PodState(S20)}
-    assert forecast(placed, made.world.view(), pods) == (
+    pods = {**made.pods, S20: RolloutPod(S20)}
+    assert forecast(ObservedCluster(placed, made.world.view()), pods) == (
         "replace Pods of shard 2: s2-1",
-        "replace Pods of shard 0: s0-1, then the role moves from s0-0, then s0-0, which takes the role back",
-        "replace Pods of shard 1: s1-1, then the role moves from s1-0 to s1-1, then s1-0",
-        "s2-1: take the primary's role over from s2-0",
+        "replace Pods of shard 0: s0-1, then switch over from s0-0 to s0-1, then s0-0, then switch back to s0-0",
+        "replace Pods of shard 1: s1-1, then switch over from s1-0 to s1-1, then s1-0",
+        "switch over from s2-0 to s2-1",
     )
     alone = scene(spec_of(2, 0, primaries={0: 0}, persistent=True))
-    assert forecast(alone.spec, alone.world.view(), alone.pods) == (
+    assert forecast(ObservedCluster(alone.spec, alone.world.view()), alone.pods) == (
         "replace Pods of shard 0: s0-0",
         "replace Pods of shard 1: s1-0",
     )
     loses = replace(alone.spec, persistent=False, accept_data_loss=True)
-    told = forecast(loses, alone.world.view(), alone.pods)
-    assert all(line.endswith("keys that it alone has are lost") for line in told), told
+    told = forecast(ObservedCluster(loses, alone.world.view()), alone.pods)
+    assert all(line.endswith(" keys)") and "DATA LOSS" in line for line in told), told
 
 
 # --- whatever the state is -------------------------------------------------------------------------------------------
@@ -310,10 +318,10 @@ def scenes(draw: st.DrawFn) -> Scene:
     for shard in range(shards):
         ordinal = draw(st.integers(0, replicas)) if shard != spare else 0
         if ordinal:
-            made.take(MoveRoles({shard: ordinal}))
+            made.take(SwitchPrimaries({shard: ordinal}))
     made.moved.clear()
     for member in made.spec.members:
-        made.pods[member] = PodState(member, outdated=draw(st.booleans()))
+        made.pods[member] = RolloutPod(member, outdated=draw(st.booleans()))
     return made
 
 
@@ -343,11 +351,11 @@ def test_stopped_anywhere_and_disturbed_it_goes_on(made: Scene, data: st.DataObj
         # With fewer shards that have slots, and so a vote, nobody would elect a lost primary's heir.
         if fault == "lost" and made.spec.replicas and (voters >= 3 or not made.world.at(member).slots):
             made.world.fresh(member)
-            made.pods[member] = PodState(member)
+            made.pods[member] = RolloutPod(member)
             made.world.settle()
             made.heal()
         elif fault == "moved" and made.spec.layout[member.shard] and made.world.primary_of(member.shard) != member:
-            made.take(MoveRoles({member.shard: member.ordinal}))
+            made.take(SwitchPrimaries({member.shard: member.ordinal}))
         elif fault == "template":
             made.pods = {m: replace(pod, outdated=True) for m, pod in made.pods.items()}
     made.roll()
@@ -364,19 +372,19 @@ def test_whatever_is_wrong_nothing_that_serves_goes(made: Scene, data: st.DataOb
         how = data.draw(st.sampled_from(["", "", "", "absent", "silent", "stopped", "going", "unlinked"]))
         if how in ("absent", "stopped", "going"):
             view = absent(view, member)
-            facts = {"absent": {"exists": False}, "stopped": {"runs": False}, "going": {"terminating": True}}[how]
+            facts = {"absent": {"exists": False}, "stopped": {"running": False}, "going": {"terminating": True}}[how]
             made.pods[member] = replace(made.pods[member], **facts)
         elif how == "silent":
             view = unreachable(view, member)
         elif how == "unlinked" and (link := view.nodes[member].link):
             view = change(view, member, link=replace(link, up=False))
-    step = plan_roll(made.spec, view, made.pods, made.terms)
+    step = plan_rollout(ObservedCluster(made.spec, view), made.pods, made.terms)
     if isinstance(step, Replace):
         for member in step.members:
             pod, node = made.pods[member], view.nodes.get(member)
             assert pod.outdated
             assert pod.exists
-            if pod.runs and made.spec.replicas:
+            if pod.running and made.spec.replicas:
                 assert node is None or not node.slots, "it doesn't serve"
                 owners = [m for m, other in view.nodes.items() if m.shard == member.shard and other.slots]
                 assert owners or not made.spec.layout[member.shard], "somebody else does, or there is nothing to serve"
@@ -384,8 +392,8 @@ def test_whatever_is_wrong_nothing_that_serves_goes(made: Scene, data: st.DataOb
 
 def test_of_many_shards_each_is_told() -> None:
     made = scene(spec_of(20, 1))
-    told = forecast(made.spec, made.world.view(), made.pods)
+    told = forecast(ObservedCluster(made.spec, made.world.view()), made.pods)
     assert [line.partition(":")[0] for line in told] == [f"replace Pods of shard {shard}" for shard in range(20)]
-    stuck = {**made.pods, S01: replace(made.pods[S01], outdated=False, runs=False)}
-    risk = at_risk(made.spec, made.world.view(), stuck)
+    stuck = {**made.pods, S01: replace(made.pods[S01], outdated=False, running=False)}
+    risk = at_risk(ObservedCluster(made.spec, made.world.view()), stuck)
     assert all(str(member) in risk for member in made.spec.members if member != S01)

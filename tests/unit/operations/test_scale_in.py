@@ -13,7 +13,7 @@ from tests.unit.dataplane.cluster.views import formed
 from valkeyctl.dataplane.model import Spec
 from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.operations import scale_in
-from valkeyctl.operations.rollout import ONE_MORE_S
+from valkeyctl.operations.rollout import EXTRA_SWITCHOVER_S
 
 SHARDS = 3
 
@@ -31,4 +31,4 @@ def test_each_role_that_moves_after_the_first_has_its_own_time(
     monkeypatch.setattr(scale_in, "converge", lambda *_a, deadline_s, **_k: given.append(deadline_s))
     anything: Any = None
     scale_in.retreat(anything, scale_in.ReplicaScaleIn(replicas=1), anything, lambda _line: None)
-    assert given == [scale_in.WITHIN_S + more * ONE_MORE_S]
+    assert given == [scale_in.WITHIN_S + more * EXTRA_SWITCHOVER_S]

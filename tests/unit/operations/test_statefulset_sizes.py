@@ -15,7 +15,7 @@ from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.dataplane.view import Absent, View
 from valkeyctl.kube.client import connect
 from valkeyctl.kube.discovery import Directory
-from valkeyctl.operations.pod_wait import make_room, put_back_sizes, shards_that_left
+from valkeyctl.operations.pod_wait import drained_shards, make_room, put_back_sizes
 
 MEMBERS = [Member(shard, ordinal) for shard in range(3) for ordinal in range(2)]
 
@@ -27,8 +27,8 @@ def test_only_what_asks_for_fewer_is_written(fake: FakeApi) -> None:
     restored = put_back_sizes(directory, MEMBERS)
     assert [step.shards for step in restored] == [{1}, {2}]
     assert [step.message for step in restored] == [
-        "sessions-s1: asks for 2 Pods again, as declared; it asked for 0",
-        "sessions-s2: asks for 2 Pods again, as declared; it asked for 1",
+        "scaled StatefulSet sessions-s1 from 0 back to 2 Pods",
+        "scaled StatefulSet sessions-s2 from 1 back to 2 Pods",
     ]
     assert [fake.objects[f"{SETS}/sessions-s{shard}"]["spec"]["replicas"] for shard in range(4)] == [2, 2, 2, 1]
     asked = len(fake.seen)
@@ -64,13 +64,13 @@ def test_a_shard_has_left_though_one_of_its_pods_never_found_a_place() -> None:
     world.remove(Member(3, 2))
     world.remove(Member(0, 2))
     world.spec = replace(world.spec, leaving=leaving)
-    assert shards_that_left(ClusterState(world.spec, world.view())) == ()
+    assert drained_shards(ClusterState(world.spec, world.view())) == ()
     for _ in range(20):
         what = plan(world.spec, world.view())
         assert isinstance(what, Round)
         advance(world, what)
         world.settle()
-    assert shards_that_left(ClusterState(world.spec, world.view())) == (3,)
-    assert shards_that_left(ClusterState(world.spec, world.view(for_s=1.0))) == (), "it may be about to answer"
+    assert drained_shards(ClusterState(world.spec, world.view())) == (3,)
+    assert drained_shards(ClusterState(world.spec, world.view(for_s=1.0))) == (), "it may be about to answer"
     nobody = View({member: Absent(member, 60.0) for member in (*world.spec.members, *leaving)})
-    assert shards_that_left(ClusterState(world.spec, nobody)) == (), "nobody tells that it owns nothing"
+    assert drained_shards(ClusterState(world.spec, nobody)) == (), "nobody tells that it owns nothing"

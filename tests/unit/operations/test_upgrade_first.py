@@ -17,7 +17,7 @@ from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.plan import Done, Round
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
 from valkeyctl.dataplane.steps import MigrateSlots, MoveKeys
-from valkeyctl.operations.rollout_plan import Finished, PodState, slots_come_last
+from valkeyctl.operations.rollout_plan import Finished, RolloutPod, slots_come_last
 
 OLD, NEW = "8.1.8", "9.1.2"
 
@@ -77,7 +77,7 @@ def test_moves_come_first_where_no_version_changes() -> None:
 def test_a_preview_knows_that_slots_come_last_before_the_new_shard_is_there() -> None:
     made = older(3)
     four, view = spec_from(made, 4), made.world.view()
-    pods = {m: PodState(m, exists=m.shard < 3, outdated=m.shard < 3) for m in four.members}
+    pods = {m: RolloutPod(m, exists=m.shard < 3, outdated=m.shard < 3) for m in four.members}
     assert slots_come_last(four, view, pods, NEW)
     assert not slots_come_last(four, view, pods, "8.1.9"), "no other line"
     assert not slots_come_last(four, view, pods, ""), "an image that tells none"

@@ -34,9 +34,8 @@ from valkeyctl.operations.drift import ANSWER_TIMEOUT_S, Observation, sizes_of, 
 from valkeyctl.operations.drift import Credentials as Reference
 from valkeyctl.operations.props import Place
 from valkeyctl.operations.replication.props import DatasetDeclaration, outputs_of
-from valkeyctl.operations.replication.rollout import forecast, heir_of
 from valkeyctl.operations.replication.session import DatasetSession, for_agents, open_session
-from valkeyctl.operations.rollout_plan import states
+from valkeyctl.operations.rollout_plan import ObservedGroup, forecast, heir_of, states
 from valkeyctl.operations.session import api_of
 from valkeyctl.operations.switchover import FailoverMode, authority_of
 
@@ -80,7 +79,7 @@ def look(
         return Observation(right=False, problem=str(error), outputs=unreachable(str(error)))
     pods = states(facts, revision=revision)
     final_primary = _final_primary(declaration, observed, status)
-    rolling = forecast(replace(observed.spec, primary=final_primary), observed.view, pods)
+    rolling = forecast(ObservedGroup(replace(observed.spec, primary=final_primary), observed.view), pods)
     todo = (*lines_of(observed.plan), *lines_of(observed.plan_of_sentinels))
     wrong_endpoints = any(
         condition.type == "EndpointsRight" and condition.reason == "NotAsSeen"

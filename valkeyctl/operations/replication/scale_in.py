@@ -43,7 +43,7 @@ from valkeyctl.operations.pod_wait import put_back_labels
 from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import Place
 from valkeyctl.operations.replication.drift import LiveGroup, standing
-from valkeyctl.operations.replication.rollout import heir_of, serving_primary
+from valkeyctl.operations.rollout_plan import heir_of, serving_primary
 from valkeyctl.operations.scale_in import WITHIN_S, ReplicaScaleIn
 from valkeyctl.operations.session import api_of, hold_for_up
 from valkeyctl.operations.switchover import (

@@ -35,11 +35,10 @@ from valkeyctl.operations.config_check import await_settings
 from valkeyctl.operations.pod_wait import PodWatch, put_back_labels, put_back_sizes
 from valkeyctl.operations.progress import Engine, ProgressReporter
 from valkeyctl.operations.replication.props import DatasetDeclaration, SwitchoverSpec, outputs_of
-from valkeyctl.operations.replication.rollout import Rollout, at_risk, heir_of, serving_primary
 from valkeyctl.operations.replication.session import DatasetSession, declared, for_agents, open_session
 from valkeyctl.operations.replication.teardown import dismiss_former
-from valkeyctl.operations.rollout import PodReplacer, RolloutContext
-from valkeyctl.operations.rollout_plan import states
+from valkeyctl.operations.rollout import GroupRollout, PodReplacer, RolloutContext
+from valkeyctl.operations.rollout_plan import ObservedGroup, Terms, at_risk, heir_of, serving_primary, states
 from valkeyctl.operations.session import api_of, hold_for_up
 from valkeyctl.operations.switchover import (
     HANDOVER_S,
@@ -134,7 +133,7 @@ class _Work:
     deadline: float
     watch: PodWatch = field(init=False)
     pods: PodReplacer = field(init=False)
-    roll: Rollout = field(init=False)
+    roll: GroupRollout = field(init=False)
     means: SwitchoverContext = field(init=False)
     guide: EndpointUpdater = field(init=False)
     _seen: ReplicationView | None = None
@@ -158,14 +157,14 @@ class _Work:
         self.means = SwitchoverContext(
             self.converge, self.may_go_on, self.progress, context.did, self.moved, self.deadline
         )
-        self.roll = Rollout(
+        self.roll = GroupRollout(
             session.spec,
-            session.declaration.primary,
-            numbers_of(session.declaration.version),
+            Terms(version=numbers_of(session.declaration.version)),
             self.pods,
             self.authority,
             self.means,
         )
+        self.roll.wish = session.declaration.primary
 
     # --- Reconciliation ----------------------------------------------------------------------------------------------
 
@@ -383,7 +382,10 @@ class _Work:
             return self.account.end_badly(error, Phase.UNREACHABLE, all_facts)
         self._record(observed, facts, formed=self.account.status.formed)
         return self.account.end_badly(
-            error, observed.report.given_up, all_facts, at_risk(observed.spec, observed.view, states(facts))
+            error,
+            observed.report.given_up,
+            all_facts,
+            at_risk(ObservedGroup(observed.spec, observed.view), states(facts)),
         )
 
     def _observe_until_ready(self) -> ReplicationObservation:

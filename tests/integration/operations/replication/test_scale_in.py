@@ -234,7 +234,7 @@ def test_the_role_moves_off_a_member_that_goes(stage: Stage, capsys: pytest.Capt
         writer.await_more()
     told = capsys.readouterr().err
     assert "to do: take out s0-2\n" in told
-    assert "to do: primary: s0-2 → s0-0" in told
+    assert "to do: switch over from s0-2 to s0-0" in told
     assert stage.roles()[FIRST] == "master"
     assert writer.lost(FIRST) == []
     assert stage.behind("rw") == ("sessions-s0-0",)

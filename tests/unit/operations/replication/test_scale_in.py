@@ -8,8 +8,8 @@ from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, chan
 from valkeyctl.dataplane.plan import Done, Round
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.replication.plan import Switchover
-from valkeyctl.operations.replication.rollout import serving_primary
 from valkeyctl.operations.replication.scale_in import in_sync, plan_pause, plan_retreat
+from valkeyctl.operations.rollout_plan import serving_primary
 
 
 def behind(view: ReplicationView, by_bytes: int) -> ReplicationView:

@@ -15,21 +15,33 @@ from valkeyctl.dataplane.plan import Round
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import Switchover, plan
 from valkeyctl.dataplane.view import Role
-from valkeyctl.operations.replication.rollout import Next, SwitchPrimary, at_risk, forecast, plan_roll
 from valkeyctl.operations.replication.update import disk_in_the_way
-from valkeyctl.operations.rollout_plan import Await, Finished, PodState, Refuse, Replace
+from valkeyctl.operations.rollout_plan import (
+    Await,
+    Finished,
+    ObservedGroup,
+    Refuse,
+    Replace,
+    RolloutPod,
+    RolloutStep,
+    SwitchPrimaries,
+    Terms,
+    at_risk,
+    forecast,
+    plan_rollout,
+)
 
 SPEC = ReplicationSpec("t", 2, formed=True)
 A, B, C = SPEC.members
 
 
-def pods(*outdated: Member, spec: ReplicationSpec = SPEC, **more: PodState) -> dict[Member, PodState]:
-    found = {member: PodState(member, outdated=member in outdated) for member in spec.members}
+def pods(*outdated: Member, spec: ReplicationSpec = SPEC, **more: RolloutPod) -> dict[Member, RolloutPod]:
+    found = {member: RolloutPod(member, outdated=member in outdated) for member in spec.members}
     return {**found, **{state.member: state for state in more.values()}}
 
 
-def decide(view: ReplicationView, states: dict[Member, PodState], spec: ReplicationSpec = SPEC) -> Next:
-    return plan_roll(spec, view, states, (9, 1))
+def decide(view: ReplicationView, states: dict[Member, RolloutPod], spec: ReplicationSpec = SPEC) -> RolloutStep:
+    return plan_rollout(ObservedGroup(spec, view), states, Terms(version=(9, 1)))
 
 
 def test_where_nothing_is_outdated_it_is_finished() -> None:
@@ -43,7 +55,7 @@ def test_the_replicas_go_first_from_the_highest_ordinal_down() -> None:
 
 def test_then_the_role_moves_and_the_former_primary_goes_last() -> None:
     world = formed()
-    assert decide(world.view(), pods(A)) == SwitchPrimary(B)
+    assert decide(world.view(), pods(A)) == SwitchPrimaries({0: B.ordinal})
     world.take(Switchover(A, B, world.address(B)))
     world.settle()
     world.here[C].upstream = B
@@ -52,17 +64,19 @@ def test_then_the_role_moves_and_the_former_primary_goes_last() -> None:
 
 
 def test_the_role_goes_to_who_is_to_have_it_in_the_end() -> None:
-    assert decide(formed().view(), pods(A), replace(SPEC, primary=2)) == SwitchPrimary(C)
+    assert decide(formed().view(), pods(A), replace(SPEC, primary=2)) == SwitchPrimaries({0: C.ordinal})
     # Who has it, and is to have it, gives it away for as long as it is replaced.
-    assert decide(formed().view(), pods(A), replace(SPEC, primary=0)) == SwitchPrimary(B)
+    assert decide(formed().view(), pods(A), replace(SPEC, primary=0)) == SwitchPrimaries({0: B.ordinal})
 
 
 def test_the_role_does_not_go_to_who_would_refuse_writes() -> None:
     view = change(formed().view(), B, disk_trouble="the append-only file couldn't be written to")
-    assert decide(view, pods(A)) == SwitchPrimary(C)
+    assert decide(view, pods(A)) == SwitchPrimaries({0: C.ordinal})
     both = change(view, C, disk_trouble="the last snapshot couldn't be written")
     assert isinstance(decide(both, pods(A)), Await)
-    assert decide(change(both, A, disk_trouble="the last snapshot couldn't be written"), pods(A)) == SwitchPrimary(B)
+    assert decide(change(both, A, disk_trouble="the last snapshot couldn't be written"), pods(A)) == SwitchPrimaries(
+        {0: B.ordinal}
+    )
 
 
 def test_whose_disk_keeps_a_role_from_moving_where_it_is_wished_for() -> None:
@@ -74,14 +88,14 @@ def test_whose_disk_keeps_a_role_from_moving_where_it_is_wished_for() -> None:
 
 
 def test_what_does_not_run_goes_at_once() -> None:
-    broken = PodState(A, outdated=True, runs=False)
-    assert decide(gone(formed().view(), A), pods(B, a=broken)) == Replace((A,), idle=True)
+    broken = RolloutPod(A, outdated=True, running=False)
+    assert decide(gone(formed().view(), A), pods(B, a=broken)) == Replace((A,), not_running=True)
 
 
 @pytest.mark.parametrize(
-    "state", [PodState(B, exists=False), PodState(B, terminating=True), PodState(B, runs=False)], ids=str
+    "state", [RolloutPod(B, exists=False), RolloutPod(B, terminating=True), RolloutPod(B, running=False)], ids=str
 )
-def test_nobody_goes_while_another_is_away(state: PodState) -> None:
+def test_nobody_goes_while_another_is_away(state: RolloutPod) -> None:
     assert isinstance(decide(formed().view(), pods(A, C, b=state)), Await)
 
 
@@ -101,49 +115,53 @@ def test_nobody_goes_while_the_primary_does_not_answer() -> None:
 def test_the_only_copy_is_kept() -> None:
     alone = ReplicationSpec("t", 0, formed=True)
     view = formed(alone).view()
-    outdated = {A: PodState(A, outdated=True)}
-    assert isinstance(plan_roll(alone, view, outdated), Refuse)
-    assert plan_roll(replace(alone, persistent=True), view, outdated) == Replace((A,))
-    assert plan_roll(replace(alone, persistent=True), change(view, A, writes_log=True), outdated) == Await(
-        "s0-0's append-only file is still being written"
+    outdated = {A: RolloutPod(A, outdated=True)}
+    assert isinstance(plan_rollout(ObservedGroup(alone, view), outdated, Terms()), Refuse)
+    assert plan_rollout(ObservedGroup(replace(alone, persistent=True), view), outdated, Terms()) == Replace((A,))
+    assert plan_rollout(
+        ObservedGroup(replace(alone, persistent=True), change(view, A, writes_log=True)), outdated, Terms()
+    ) == Await("s0-0 is still writing its AOF")
+    assert plan_rollout(ObservedGroup(replace(alone, accept_data_loss=True), view), outdated, Terms()) == Replace(
+        (A,), loses_data=True
     )
-    assert plan_roll(replace(alone, accept_data_loss=True), view, outdated) == Replace((A,), loses=True)
 
 
 def test_an_older_line_is_refused() -> None:
-    refused = plan_roll(SPEC, formed().view(), pods(A, B, C), (8, 1))
+    refused = plan_rollout(ObservedGroup(SPEC, formed().view()), pods(A, B, C), Terms(version=(8, 1)))
     assert isinstance(refused, Refuse)
-    assert "run Valkey 9.1.2 and 8.1 is declared" in refused.reason
+    assert "from Valkey 9.1.2 to 8.1" in refused.what
 
 
 def test_who_would_not_come_up_again_is_named() -> None:
-    new = PodState(C, runs=False)
-    told = at_risk(SPEC, gone(formed().view(), C), pods(A, B, c=new))
-    assert told.endswith("before this is mended: s0-0 (primary), s0-1")
-    assert at_risk(SPEC, formed().view(), pods(A, B)) == ""
+    new = RolloutPod(C, running=False)
+    told = at_risk(ObservedGroup(SPEC, gone(formed().view(), C)), pods(A, B, c=new))
+    assert told.endswith(": s0-0 (primary), s0-1")
+    assert at_risk(ObservedGroup(SPEC, formed().view()), pods(A, B)) == ""
 
 
 def test_a_preview_says_what_will_be_done_in_its_order() -> None:
     view = formed().view()
-    assert forecast(SPEC, view, pods()) == ()
-    assert forecast(SPEC, view, pods(A, B, C)) == (
-        "replace Pods: s0-2, then s0-1, then the role moves from s0-0 to s0-1, then s0-0",
+    assert forecast(ObservedGroup(SPEC, view), pods()) == ()
+    assert forecast(ObservedGroup(SPEC, view), pods(A, B, C)) == (
+        "replace Pods: s0-2, then s0-1, then switch over from s0-0 to s0-1, then s0-0",
     )
-    assert forecast(replace(SPEC, primary=2), view, pods()) == ("primary: s0-0 → s0-2",)
-    assert forecast(replace(SPEC, primary=0), view, pods(A)) == (
-        "replace Pods: the role moves from s0-0 to s0-1, then s0-0, which takes the role back",
+    assert forecast(ObservedGroup(replace(SPEC, primary=2), view), pods()) == ("switch over from s0-0 to s0-2",)
+    assert forecast(ObservedGroup(replace(SPEC, primary=0), view), pods(A)) == (
+        "replace Pods: switch over from s0-0 to s0-1, then s0-0, then switch back to s0-0",
     )
     # The same `up` makes the member that is to have the role, before it replaces any.
     more = replace(SPEC, replicas=3, primary=3)
-    assert forecast(more, view, pods(A)) == ("replace Pods: the role moves from s0-0 to s0-3, then s0-0",)
+    assert forecast(ObservedGroup(more, view), pods(A)) == ("replace Pods: switch over from s0-0 to s0-3, then s0-0",)
     alone = ReplicationSpec("t", 0, formed=True, persistent=True)
-    assert forecast(alone, formed(alone).view(), {A: PodState(A, outdated=True)}) == ("replace Pods: s0-0",)
-    loses = replace(alone, persistent=False, accept_data_loss=True)
-    assert forecast(loses, formed(alone).view(), {A: PodState(A, outdated=True)}) == (
-        "replace Pods: s0-0, and the 3 keys that it alone has are lost",
+    assert forecast(ObservedGroup(alone, formed(alone).view()), {A: RolloutPod(A, outdated=True)}) == (
+        "replace Pods: s0-0",
     )
-    assert forecast(SPEC, gone(view, C), pods(c=PodState(C, outdated=True, runs=False))) == (
-        "replace at once the Pods that don't run: s0-2",
+    loses = replace(alone, persistent=False, accept_data_loss=True)
+    assert forecast(ObservedGroup(loses, formed(alone).view()), {A: RolloutPod(A, outdated=True)}) == (
+        "replace Pods: s0-0 (DATA LOSS: only copy of 3 keys)",
+    )
+    assert forecast(ObservedGroup(SPEC, gone(view, C)), pods(c=RolloutPod(C, outdated=True, running=False))) == (
+        "replace Pods that are not running: s0-2",
     )
 
 
@@ -156,7 +174,7 @@ class Scene:
 
     spec: ReplicationSpec
     world: World
-    pods: dict[Member, PodState]
+    pods: dict[Member, RolloutPod]
     replaced: list[Member] = field(default_factory=list[Member])
 
     def heal(self) -> None:
@@ -169,19 +187,20 @@ class Scene:
                 self.world.take(step)
             self.world.settle()
 
-    def take(self, step: Next) -> None:
+    def take(self, step: RolloutStep) -> None:
         """Carry a step out, as Kubernetes and the servers would, and judge it."""
         written = {entry for server in self.world.all for entry in server.log}
         if isinstance(step, Replace):
             (member,) = step.members
             assert self.world.here[member].role is Role.REPLICA, "a primary is replaced before it handed over"
             self.replaced.append(member)
-            self.pods[member] = PodState(member)
+            self.pods[member] = RolloutPod(member)
             self.world.remove(member)
             self.world.fresh(member, Role.REPLICA)
-        elif isinstance(step, SwitchPrimary):
+        elif isinstance(step, SwitchPrimaries):
             (now,) = self.world.primaries
-            self.world.take(Switchover(now.member, step.to, self.world.address(step.to)))
+            target = Member(0, step.primaries[0])
+            self.world.take(Switchover(now.member, target, self.world.address(target)))
         self.world.settle()
         self.heal()
         (primary,) = self.world.primaries
@@ -201,13 +220,13 @@ def test_a_roll_ends_with_every_pod_new_once_and_nothing_lost(
         heir = Member(0, first)
         world.take(Switchover(A, heir, world.address(heir)))
         world.settle()
-    scene = Scene(spec, world, {member: PodState(member, outdated=True) for member in spec.members})
+    scene = Scene(spec, world, {member: RolloutPod(member, outdated=True) for member in spec.members})
     scene.heal()
     for number in range(40):
         if number == stop:
             # Begun anew by another run, which knows nothing of the one before.
             scene = Scene(spec, world, dict(scene.pods), scene.replaced)
-        step = plan_roll(spec, world.view(), scene.pods, (9, 1))
+        step = plan_rollout(ObservedGroup(spec, world.view()), scene.pods, Terms(version=(9, 1)))
         if isinstance(step, Finished):
             break
         scene.take(step)
