@@ -122,7 +122,7 @@ def main() -> None:
     threads.start("web", 10.0, lambda beat: web.run(stopping, beat))
     threads.start("primacy", 30.0, lambda beat: failover.run(stopping, beat))
     stopping.wait()
-    threads.end("primacy", 1.0)
+    threads.join("primacy", 1.0)
     os._exit(1 if threads.failed else 0)
 
 

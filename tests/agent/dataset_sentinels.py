@@ -19,7 +19,7 @@ from tests.dataplane.servers import PORT, binary, new_address
 from valkeyctl.agent.env import read_environment
 from valkeyctl.agent.failover import sentinel_client
 from valkeyctl.agent.failover.sentinel_client import SentinelAddresses
-from valkeyctl.agent.replication.heal import Watchers
+from valkeyctl.agent.reconcile.replication import SentinelReconciler
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.sentinel.model import OPERATOR
@@ -174,8 +174,8 @@ def watched(
 def _monitor(pods: DatasetPods) -> Callable[[Member], None]:
     def monitor(primary: Member) -> None:
         environment = read_environment(pods.pods[primary].environment)
-        watchers = Watchers(environment, pods.password.encode, lambda: primary)
-        watchers.converge(
+        reconciler = SentinelReconciler(environment, pods.password.encode, lambda: primary)
+        reconciler.reconcile(
             pods.declared, pods.directory, deadline_s=60, progress=lambda _now: None, may_go_on=lambda: None
         )
 

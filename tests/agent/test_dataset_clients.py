@@ -10,7 +10,7 @@ from tests.agent.dataset_sentinels import watched
 from tests.agent.pods import NAMESPACE
 from tests.dataplane.servers import PORT
 from tests.timeouts import TIMEOUT_S
-from valkeyctl.agent.reconcile.routing import CHECK_S
+from valkeyctl.agent.reconcile.routing import ENDPOINTS_CHECK_S
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.endpointslices import members_in, slice_path
 from valkeyctl.kube.labels import primary_service_name
@@ -56,7 +56,7 @@ def test_a_primary_that_thaws_after_it_was_replaced_does_not_lead_clients_back()
         started = time.monotonic()
         eventually(lambda: watching.named() not in (FIRST, None) and pods.rw() != (frozen.name,), pods, 60)
         successor = pods.rw()
-        time.sleep(max(0.0, started + CHECK_S - time.monotonic()))
+        time.sleep(max(0.0, started + ENDPOINTS_CHECK_S - time.monotonic()))
         before = pods.fake.now
         frozen.thaw_server()
         frozen.agent.send_signal(signal.SIGCONT)

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from tests.agent.dataset_pods import FIRST, INSTANCE, OWNER, eventually, pods_of
-from valkeyctl.agent.main import SETTINGS_LATER_S
+from valkeyctl.agent.main import CONFIG_SYNC_DELAY_S
 from valkeyctl.kube.desired_state import DeclaredDataset
 
 ALONE = DeclaredDataset(OWNER, INSTANCE, "replica", 0, persistent=True)
@@ -29,5 +29,5 @@ def test_it_loads_what_was_written_last(line: str, before: str, after: str) -> N
         # The agent applies the desired value right after startup, which writes the data in the other format.
         serves_at = time.monotonic()
         eventually(lambda: pods.ask(FIRST, "CONFIG", "GET", "appendonly") == ["appendonly", after], pods)
-        assert time.monotonic() - serves_at < SETTINGS_LATER_S
+        assert time.monotonic() - serves_at < CONFIG_SYNC_DELAY_S
         assert "WARNING" not in pods.logs()

@@ -96,7 +96,7 @@ class Environment:
 def read_environment(variables: Mapping[str, str]) -> Environment:
     """Parse the environment variables. Raises ValueError, naming the variable that is missing or invalid."""
 
-    def needed(name: str) -> str:
+    def required(name: str) -> str:
         value = variables.get(name, "")
         if not value:
             raise ValueError(f"the environment variable {name} is missing")
@@ -108,26 +108,26 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
             raise ValueError(f"{name} is not a port: {text!r}")
         return int(text)
 
-    pod, instance = needed("POD_NAME"), needed("INSTANCE")
+    pod, instance = required("POD_NAME"), required("INSTANCE")
     member = member_of_host(instance, pod)
     if member is None:
         raise ValueError(f"POD_NAME {pod!r} is not a Pod of the instance {instance!r}")
     log = variables.get("AGENT_LOG", "text")
     if log not in ("text", "json"):
-        raise ValueError(f"AGENT_LOG is text or json, not {log!r}")
+        raise ValueError(f"AGENT_LOG must be text or json, got {log!r}")
     architecture = variables.get("VALKEY_ARCHITECTURE", CLUSTER)
     if architecture not in (CLUSTER, REPLICA, FAILOVER):
-        raise ValueError(f"VALKEY_ARCHITECTURE is {CLUSTER}, {REPLICA} or {FAILOVER}, not {architecture!r}")
+        raise ValueError(f"VALKEY_ARCHITECTURE must be {CLUSTER}, {REPLICA} or {FAILOVER}, got {architecture!r}")
     return Environment(
         pod=pod,
-        namespace=needed("POD_NAMESPACE"),
+        namespace=required("POD_NAMESPACE"),
         instance=instance,
-        address=needed("POD_IP"),
-        host=needed("POD_HOST"),
+        address=required("POD_IP"),
+        host=required("POD_HOST"),
         member=member,
         json_log=log == "json",
         client_port=port("VALKEY_PORT", CLIENT_PORT),
-        bus_port=port("VALKEY_BUS_PORT", bus_port(instance, needed("POD_NAMESPACE"))),
+        bus_port=port("VALKEY_BUS_PORT", bus_port(instance, required("POD_NAMESPACE"))),
         agent_port=port("AGENT_PORT", AGENT_PORT),
         config=Path(variables.get("VALKEY_CONFIG_DIR", "/etc/valkey")),
         secret=Path(variables.get("VALKEY_SECRET", "/etc/valkey-secret/password")),
@@ -138,7 +138,7 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
         architecture=architecture,
         automatic_failover_s=_seconds("VALKEY_AUTOMATIC_FAILOVER", variables),
         sentinels=_addresses("VALKEY_SENTINELS", variables),
-        sentinel_name=needed("VALKEY_SENTINEL_NAME") if architecture == FAILOVER else "",
+        sentinel_name=required("VALKEY_SENTINEL_NAME") if architecture == FAILOVER else "",
         sentinel_secret=Path(variables.get("VALKEY_SENTINEL_SECRET", "/etc/valkey-sentinel/password")),
     )
 
@@ -148,7 +148,7 @@ def _seconds(name: str, variables: Mapping[str, str]) -> float | None:
     if text in ("", "no"):
         return None
     if not text.isdigit() or int(text) < 1:
-        raise ValueError(f"{name} is a number of seconds, or no: {text!r}")
+        raise ValueError(f"{name} must be a number of seconds or 'no', got {text!r}")
     return float(text)
 
 
@@ -157,7 +157,7 @@ def _addresses(name: str, variables: Mapping[str, str]) -> tuple[Address, ...]:
     for text in filter(None, variables.get(name, "").split(",")):
         host, colon, port = text.rpartition(":")
         if not colon or not host or not port.isdigit():
-            raise ValueError(f"{name} is a list of host:port, and this is none: {text!r}")
+            raise ValueError(f"{name} must be a comma-separated list of host:port, got {text!r}")
         addresses.append(Address(host, int(port)))
     return tuple(addresses)
 

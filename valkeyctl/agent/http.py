@@ -136,7 +136,7 @@ def probe(check: Check) -> Route:
 
     def route(request: Request) -> Response:
         if request.method not in ("GET", "HEAD"):
-            return Response(405, b"probes are asked by GET\n", {"Allow": "GET"})
+            return Response(405, b"method not allowed: use GET\n", {"Allow": "GET"})
         passed, reason = check()
         return Response(200 if passed else 503, f"{reason}\n".encode(), {"Content-Type": "text/plain; charset=utf-8"})
 
@@ -193,8 +193,8 @@ class Web(socketserver.ThreadingTCPServer):
         try:
             return route(request)
         except Exception as error:  # noqa: BLE001 - one failed request must not stop the agent
-            self._log.error("web", f"a request for {request.path} failed: {type(error).__name__}: {error}")
-            return Response(500, b"the agent has a fault\n")
+            self._log.error("http", f"request for {request.path} failed: {type(error).__name__}: {error}")
+            return Response(500, b"internal error; see the agent's log\n")
 
 
 class _Handler(BaseHTTPRequestHandler):

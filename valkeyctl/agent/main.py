@@ -1,7 +1,7 @@
-"""Entry point of the agent, and the wiring of a cluster member's agent.
+"""The agent's entry point, threads and probes, which are the same for all topologies.
 
 Each part runs in its own thread. The process exits on SIGTERM or when a thread fails. The server's start waits for the
-agent, so the reconcile loop and the config sync, which are slow to import, are loaded later.
+agent, so the parts that use the API server, which are slow to import, are loaded later (see `should_load_api_parts`).
 """
 
 from __future__ import annotations
@@ -11,124 +11,151 @@ import sys
 import threading
 import time
 
-from valkeyctl.agent import http, peers
-from valkeyctl.agent.base import BaseAgent
-from valkeyctl.agent.config.files import AppliedConfig
-from valkeyctl.agent.datadir import Unreadable
 from valkeyctl.agent.env import Environment, Log, read_environment
-from valkeyctl.agent.failover.cluster_takeover import Promotion, Upstream
-from valkeyctl.agent.ipc import IpcChannel
-from valkeyctl.agent.monitor import ServerState
-from valkeyctl.agent.peers import NotOurs, PeerApi, Peers
-from valkeyctl.agent.prestop import ClusterSwitchover, LastCopy, PreStop
-from valkeyctl.agent.runtime import Part, Runtime, ShutdownSignal
-from valkeyctl.agent.self_report import ClusterStatusReporter
-from valkeyctl.agent.startup_gate import StartupGate
-from valkeyctl.kube.labels import CLUSTER
+from valkeyctl.agent.http import Web, probe
+from valkeyctl.agent.monitor import Phase, ServerState, is_without_its_shard
+from valkeyctl.agent.runtime import Runtime, ShutdownSignal, Threads
+from valkeyctl.agent.topology import create_topology
 
-SETTINGS_LATER_S = 10.0
+LONG_HOLD_S = 1.0
+"""Seconds after which a held start loads the Kubernetes client, because the gate may need new peer addresses."""
+NEW_INSTANCE_DELAY_S = 20.0
+"""Seconds to defer the slow imports in a new instance, which needs the CPU while `pulumi up` forms it."""
+CONFIG_SYNC_DELAY_S = 10.0
 """Seconds by which the config sync starts after the reconcile loop. A new server's settings are already current."""
-FAILED_S = 1.0
+HEARTBEAT_S = 10.0
+"""The heartbeat timeout, in seconds, of the monitor, the startup gate and the HTTP server."""
+API_HEARTBEAT_S = 120.0
+"""The heartbeat timeout, in seconds, of the threads that use the API server."""
+FAILURE_CHECK_S = 1.0
 """Seconds between checks for a failed thread, which ends the process."""
-END_S = 2.0
+LEASE_RELEASE_S = 2.0
 """Seconds for the reconcile loop to release its Lease at exit. Other threads are not joined, to keep rollouts fast."""
 
 
-class Agent(BaseAgent):
-    """The agent of a cluster member."""
+class Agent:
+    """The sidecar of one member. What depends on the topology is behind `Topology`."""
 
     def __init__(self, environment: Environment, log: Log) -> None:
         """Create and connect the parts. Raises OSError if the port or the shared volume cannot be used."""
-        super().__init__(environment, log)
-        files = self.files
-        self.upstream = Upstream(AppliedConfig(environment.run), self.watch, self.server_at, self.own_server, log)
-        self.holds = self.gate = StartupGate(environment, self.watch, files.rules, self.upstream, log)
-        self.telling = ClusterStatusReporter(environment, self.watch, files.tale, lambda: self.gate.held)
-        self.letters = PeerApi(environment, files.passwords)
-        self.others = self.peers = Peers(environment, self.letters, self.telling.or_nothing, log)
-        self.promotion = Promotion(
-            self.watch, self.telling, self.peers, log, connect=self.own_server, rules=files.rules
+        self._environment, self._log = environment, log
+        self._created_at = time.monotonic()
+        self._disk_error = ""
+        self._threads = Threads(log)
+        self._topology = create_topology(environment, log)
+        self._local = self._topology.local
+        probes = {"/started": probe(self._started), "/ready": probe(self._ready), "/alive": probe(self._threads.alive)}
+        self._http = Web(environment.address, environment.agent_port, {**probes, **self._topology.routes()}, log)
+        self._runtime = Runtime(
+            environment=environment,
+            log=log,
+            stopping=self._threads.stopping,
+            server=self._local.monitor,
+            peers=self._topology.peers,
+            password=self._local.password,
+            beat=self._threads.beat,
         )
-        last_copy = LastCopy(environment, self.watch.look_again, self.api, log)
-        self.handover = PreStop(
-            IpcChannel(environment.run / "handover"),
-            ClusterSwitchover(self.watch, self.server_at, log).to_best,
-            log,
-            wait=last_copy.wait,
+
+    def run(self) -> bool:
+        """Run until SIGTERM or until a thread fails, and return whether none failed. Call it in the main thread."""
+        shutdown = ShutdownSignal(self._threads.stopping)
+        self._start_server_parts()
+        env = self._environment
+        self._log.info("agent", f"started for {env.member} of {env.instance}", cpu_s=round(time.process_time(), 3))
+        config_sync_at: float | None = None
+        while not shutdown.wait(0.1):
+            if config_sync_at is None and self._needs_api_parts():
+                self._start_reconcile_parts()
+                config_sync_at = time.monotonic() + CONFIG_SYNC_DELAY_S
+            if config_sync_at is not None and (time.monotonic() >= config_sync_at or self._appendonly_differs()):
+                self._start_config_sync()
+                break
+        while not shutdown.wait(FAILURE_CHECK_S):
+            pass
+        self._local.monitor.poke()
+        self._threads.join("leader", LEASE_RELEASE_S)
+        return not self._threads.failed
+
+    def _start_server_parts(self) -> None:
+        """Start the threads that the server needs in order to start, fail over and stop."""
+        self._threads.start_loop("monitor", HEARTBEAT_S, self._local.monitor.run)
+        self._threads.start_loop("gate", HEARTBEAT_S, self._topology.gate.run)
+        self._threads.start_loop("http", HEARTBEAT_S, self._http.run)
+        self._topology.start(self._threads)
+
+    def _start_reconcile_parts(self) -> None:
+        for name, part in self._topology.reconcile_parts(self._runtime).items():
+            self._threads.start(name, API_HEARTBEAT_S, lambda _beat, part=part: part.run())
+
+    def _start_config_sync(self) -> None:
+        from valkeyctl.agent.config.sync import ConfigSync  # noqa: PLC0415 - slow import
+
+        config_sync = ConfigSync(self._runtime)
+        self._threads.start("config", API_HEARTBEAT_S, lambda _beat: config_sync.run())
+
+    def _needs_api_parts(self) -> bool:
+        held_since, now = self._topology.gate.held_since, time.monotonic()
+        return should_load_api_parts(
+            serving=self._local.monitor.state.serving,
+            held_s=0.0 if held_since is None else now - held_since,
+            has_desired_state=self._environment.declared.exists(),
+            uptime_s=now - self._created_at,
         )
-        self.watch.listeners += [self.gate.listen, self.telling.note, self.promotion.note, self._learn_peer_addresses]
-        self.web = self.open({peers.PATH: self._handle_peer_request, "/may-end": last_copy.answer})
-        # Seed the peer addresses from the previous server's nodes.conf.
-        self.peers.read_table(files.node_table())
 
-    def start(self) -> None:
-        """Start the threads that the server needs in order to start and stop."""
-        start, stopping = self.threads.start, self.threads.stopping
-        start("watch", 10.0, lambda beat: self.watch.run(stopping, beat))
-        start("gate", 10.0, lambda beat: self.gate.run(self.telling, self.peers, stopping, beat))
-        start("upstream", 10.0, lambda beat: self.upstream.run(stopping, beat))
-        start("web", 10.0, lambda beat: self.web.run(stopping, beat))
-        start("stand-in", 10.0, lambda beat: self.promotion.run(stopping, beat))
-        start("handover", 30.0, lambda beat: self.handover.run(stopping, beat))
+    def _appendonly_differs(self) -> bool:
+        """Return whether `appendonly` on the running server differs from the spec.
 
-    def make_leader(self, runtime: Runtime) -> Part:
-        """Import and create the reconcile loop of a cluster."""
-        from valkeyctl.agent.reconcile.leader import Leader  # noqa: PLC0415
+        That is urgent: until the server writes the configured file (AOF or RDB), a crash loses writes.
+        """
+        aof_enabled = self._local.monitor.state.facts.get("aof_enabled")
+        return aof_enabled is not None and self._local.files.wants_other_file(log=aof_enabled != "0")
 
-        return Leader(runtime, api=self.api)
+    def _started(self) -> tuple[bool, str]:
+        state = self._local.monitor.state
+        if state.phase in (Phase.SERVING, Phase.LOADING, Phase.REFUSING):
+            return True, f"the server is {state.phase}"
+        return False, self._topology.gate.hold_reason or f"the server is {state.phase}"
 
-    def _learn_peer_addresses(self, state: ServerState) -> None:
-        if state.serving:
-            self.peers.read_table(state.nodes)
+    def _ready(self) -> tuple[bool, str]:
+        state = self._local.monitor.state
+        # A drain may evict Pods that are not ready, so a replica stays ready while a failover may need its data.
+        reason = ("" if state.may_be_promoted else state.not_ready) or self._write_refusal(state)
+        if not reason and not state.is_replica and is_without_its_shard(state.nodes, self._environment.pod):
+            reason = "is not yet a replica of its shard's primary"
+        return not reason, reason or "ready"
 
-    def _handle_peer_request(self, asked: http.Request) -> http.Response:
-        """Handle a peer API request: verify the peer's status and respond with the local one."""
-        if asked.method != "POST":
-            return http.Response(405, b"tales are told by POST\n", {"Allow": "POST"})
-        try:
-            peer_status, nonce = self.letters.read_question(asked)
-        except NotOurs as error:
-            return http.Response(403, f"{error}\n".encode())
-        self.promotion.hint(peer_status)
-        try:
-            local_status = self.telling.fresh_for(peer_status)
-        except (OSError, Unreadable) as error:
-            return http.Response(503, f"there is nothing to tell: {error}\n".encode())
-        return self.letters.answer(peer_status.member, nonce, self.gate.promise(local_status, peer_status))
+    def _write_refusal(self, state: ServerState) -> str:
+        """Return why the server refuses writes, or "". Changes are logged, since Kubernetes shows no reason."""
+        error = self._local.disk_error(state)
+        if error != self._disk_error:
+            self._disk_error = error
+            if error:
+                self._log.warning("disk", f"failing the readiness probe: the server refuses writes: {error}")
+            else:
+                self._log.info("disk", "disk error cleared: the server accepts writes again")
+        return f"refuses writes: {error}" if error else ""
 
 
-def agent_of(environment: Environment, log: Log) -> BaseAgent:
-    """Create the agent for the instance's topology. Raises OSError if the port or the shared volume cannot be used."""
-    if environment.architecture == CLUSTER:
-        return Agent(environment, log)
-    from valkeyctl.agent.replication.main import ReplicationAgent  # noqa: PLC0415 - unused in a cluster
+def should_load_api_parts(*, serving: bool, held_s: float, has_desired_state: bool, uptime_s: float) -> bool:
+    """Return whether to import the parts that use the API server.
 
-    return ReplicationAgent(environment, log)
+    They are needed if a start has been held for `LONG_HOLD_S`, or if the server is serving and there may be something
+    to reconcile.
+
+    Args:
+        serving: Whether the local server is serving.
+        held_s: Seconds for which the pending start has been held; 0 if there is none.
+        has_desired_state: Whether the desired state is mounted.
+        uptime_s: Seconds since the agent started.
+    """
+    return held_s > LONG_HOLD_S or (serving and (has_desired_state or uptime_s > NEW_INSTANCE_DELAY_S))
 
 
 def main() -> None:
     """Run the agent. Exit with 0 on SIGTERM, or with 1 if a thread failed, so that the kubelet restarts it."""
     environment = read_environment(os.environ)
     os.umask(0o077)
-    log = Log(as_json=environment.json_log)
     threading.stack_size(512 << 10)
-    agent = agent_of(environment, log)
-    threads = agent.threads
-    shutdown = ShutdownSignal(threads.stopping)
-    agent.start()
-    cpu_s = round(time.process_time(), 3)
-    log.info("agent", f"{environment.member} of {environment.instance} is up", cpu_s=cpu_s)
-    settings_at: float | None = None
-    while not shutdown.wait(0.1):
-        if settings_at is None and agent.parts_are_due():
-            agent.start_leader()
-            settings_at = time.monotonic() + SETTINGS_LATER_S
-        if settings_at is not None and (time.monotonic() >= settings_at or agent.settings_are_due()):
-            agent.start_settings()
-            break
-    while not shutdown.wait(FAILED_S):
-        pass
-    agent.watch.poke()
-    threads.end("leader", END_S)
+    succeeded = Agent(environment, Log(as_json=environment.json_log)).run()
     sys.stdout.flush()
-    os._exit(1 if threads.failed else 0)
+    os._exit(0 if succeeded else 1)

@@ -45,6 +45,8 @@ class ShutdownSignal:
 # Thread supervision. A failed thread ends the process, and a hung thread fails the liveness probe.
 
 Beat = Callable[[], None]
+Loop = Callable[[threading.Event, Beat], None]
+"""A thread's body: runs until the event is set, and calls the second argument as its heartbeat."""
 
 
 class Threads:
@@ -55,16 +57,20 @@ class Threads:
         self.failed = False
         self._log = log
         self._threads: dict[str, threading.Thread] = {}
-        self._limits: dict[str, float] = {}
+        self._heartbeat_timeouts: dict[str, float] = {}
         self._beats: dict[str, float] = {}
 
-    def start(self, name: str, limit_s: float, run: Callable[[Beat], None]) -> None:
-        """Run `run(beat)` in a new thread, which must call `beat` at least every `limit_s` seconds."""
-        self._limits[name] = limit_s
+    def start(self, name: str, heartbeat_timeout_s: float, run: Callable[[Beat], None]) -> None:
+        """Run `run(beat)` in a new thread, which must call `beat` at least every `heartbeat_timeout_s` seconds."""
+        self._heartbeat_timeouts[name] = heartbeat_timeout_s
         self.beat(name)
         thread = threading.Thread(target=self._run, args=(name, run), name=name, daemon=True)
         self._threads[name] = thread
         thread.start()
+
+    def start_loop(self, name: str, heartbeat_timeout_s: float, loop: Loop) -> None:
+        """Run `loop(stopping, beat)` in a new thread. See `start`."""
+        self.start(name, heartbeat_timeout_s, lambda beat: loop(self.stopping, beat))
 
     def beat(self, name: str) -> None:
         """Record a heartbeat of the named thread."""
@@ -73,23 +79,24 @@ class Threads:
     def alive(self) -> tuple[bool, str]:
         """Return whether all heartbeats are on time, and a message that names the late threads."""
         now = time.monotonic()
-        late = [name for name, limit_s in self._limits.items() if now - self._beats[name] > limit_s]
-        return not late, f"no sign of life from: {', '.join(late)}" if late else "all parts go on"
+        late = [name for name, timeout_s in self._heartbeat_timeouts.items() if now - self._beats[name] > timeout_s]
+        return not late, f"no heartbeat from: {', '.join(late)}" if late else "all threads are running"
 
-    def end(self, name: str, within_s: float) -> None:
-        """Join a thread, if it was started, for at most `within_s` seconds. Set `stopping` first."""
+    def join(self, name: str, timeout_s: float) -> None:
+        """Join a thread, if it was started, for at most `timeout_s` seconds. Set `stopping` first."""
         thread = self._threads.get(name)
         if thread is not None:
-            thread.join(within_s)
+            thread.join(timeout_s)
 
     def _run(self, name: str, run: Callable[[Beat], None]) -> None:
         try:
             run(lambda: self.beat(name))
             if self.stopping.is_set():
                 return
-            self._log.error("agent", f"{name} ended by itself")
+            self._log.error("agent", f"exiting: thread {name} ended unexpectedly")
         except BaseException as error:  # noqa: BLE001 - any failure ends the process, which is then restarted
-            self._log.error("agent", f"{name} failed: {type(error).__name__}: {error}", at=_raise_location(error))
+            cause = f"{type(error).__name__}: {error}"
+            self._log.error("agent", f"exiting: thread {name} failed: {cause}", at=_raise_location(error))
         self.failed = True
         self.stopping.set()
 
@@ -109,7 +116,7 @@ def _raise_location(error: BaseException) -> str:
 # The context that is passed to the reconcile loop and the config sync.
 
 
-class Server(Protocol):
+class ServerMonitor(Protocol):
     """The monitor of the local server, implemented by `monitor.Watch`."""
 
     @property
@@ -121,12 +128,16 @@ class Server(Protocol):
         """Return the latest state once its number exceeds `after`, or after `timeout_s` seconds."""
         ...
 
+    def look_again(self, timeout_s: float) -> ServerState:
+        """Poll now and return the result, or the latest state after `timeout_s` seconds."""
+        ...
+
     def poke(self) -> None:
         """Request an immediate poll, without waiting for it."""
         ...
 
 
-class Peers(Protocol):
+class PeerAddressBook(Protocol):
     """The addresses of the other members' agents, implemented by `peers.Peers`."""
 
     def addresses(self) -> Mapping[Member, str]:
@@ -158,14 +169,14 @@ class Runtime:
     environment: Environment
     log: Log
     stopping: threading.Event
-    server: Server
-    peers: Peers
+    server: ServerMonitor
+    peers: PeerAddressBook
     password: Callable[[], bytes]
     beat: Callable[[str], None]
 
 
 class Part(Protocol):
-    """A component that runs in its own thread and is created from a `Runtime`: `Leader` or `ConfigSync`."""
+    """A component that runs in its own thread and is created from a `Runtime`, such as `Leader`."""
 
     def run(self) -> None:
         """Run until `stopping` is set."""

@@ -1,19 +1,28 @@
-"""The startup gate of a cluster member: holds the server's start until starting is safe."""
+"""The startup gate: holds the server's start until starting is safe.
+
+The server container requests each start over an `IpcChannel`. `StartupGate` holds the request, asks the topology's
+`StartPolicy` for a decision until it permits the start, and reports the reason in the log and the startup probe. The
+policies collect the inputs of the startup rules, which are in `agent.failover`, and render the configuration.
+"""
 
 from __future__ import annotations
 
+import math
 import threading
 import time
-from collections.abc import Callable, Mapping
-from dataclasses import replace
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, replace
 from enum import Enum
+from functools import partial
 from pathlib import Path
+from typing import Protocol
 
-from valkeyctl.agent.config import render
+from valkeyctl.agent.config import acl, render
 from valkeyctl.agent.config.files import replace_file
 from valkeyctl.agent.datadir import NODE_TABLE, Unreadable, ceded, read_text
 from valkeyctl.agent.env import Environment, Log
-from valkeyctl.agent.failover.cluster_startup import Hold, Rules, Start, Told, decide, follows
+from valkeyctl.agent.failover.base import FailoverMode, StartAs, Wait
+from valkeyctl.agent.failover.cluster_startup import Hold, Rules, Start, decide, follows
 from valkeyctl.agent.failover.cluster_takeover import Upstream
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.member_status import MemberStatus, Server
@@ -21,18 +30,18 @@ from valkeyctl.agent.monitor import Phase, ServerState, Watch
 from valkeyctl.agent.peers import Peers, RecentStatusCache, loads
 from valkeyctl.agent.self_report import StatusReporter
 from valkeyctl.dataplane.candidates import Data, Kind
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.slots import SlotSet, union
 from valkeyctl.dataplane.view import Role
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The failsafe: a guarantee to replicas that the local server is down and will not start for `PROMISE_S`.
+# The failsafe: a guarantee to a cluster's replicas that the local server will not start for `GUARANTEE_S`.
 #
 # A replica may take over on the strength of that guarantee even if this agent crashes. So the guarantee is written to
 # the shared volume before it is sent, and a restarted agent honors it.
 
-PROMISE_S = 1.0
-"""Seconds for which a guarantee blocks a start. It must exceed `cluster_takeover.ACT_S`, the time to act on it."""
+GUARANTEE_S = 1.0
+"""Seconds for which a guarantee blocks a start. It must exceed the time that a replica has to act on it."""
 
 
 class Failsafe:
@@ -59,8 +68,8 @@ class Failsafe:
         """Return whether no start is permitted or about to be permitted."""
         return not self._permitted and not self._starting
 
-    def give(self) -> bool:
-        """Guarantee that no server starts for `PROMISE_S`. Return False if a start is already permitted or intended.
+    def guarantee(self) -> bool:
+        """Guarantee that no server starts for `GUARANTEE_S`. Return False if a start is already permitted or intended.
 
         Raises OSError if the guarantee cannot be stored, in which case none is given.
         """
@@ -79,14 +88,14 @@ class Failsafe:
         """
         with self._lock:
             self._starting = start
-            return start and self._now() - self._given_at > PROMISE_S
+            return start and self._now() - self._given_at > GUARANTEE_S
 
     def permit(self) -> None:
         """Record that a start is permitted. Call it only after `intend` returned True."""
         with self._lock:
             self._permitted, self._starting = True, False
 
-    def withdraw(self) -> None:
+    def revoke(self) -> None:
         """Revoke the permission, because the server exited or a new start was requested. Idempotent."""
         with self._lock:
             self._permitted = False
@@ -104,73 +113,282 @@ class Failsafe:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
+# The gate.
+
+IDLE_WAIT_S = 1.0
+RETRY_S = 0.1
+"""Seconds between decisions while a start is held."""
+EXIT_CHECK_S = 0.02
+"""Seconds between checks of whether the monitor has noticed the server's exit."""
+PEER_TIMEOUT_S = 0.5
+GUARANTEE_FILE = "promised"
+"""The file that preserves the time of the last failsafe guarantee across agent restarts."""
+
+
+@dataclass(frozen=True)
+class StartDecision:
+    """A policy's answer to a start request.
+
+    Attributes:
+        message: The decision and its reason, for the log and the startup probe.
+        prepare: Writes the files that the server starts with, or is None to hold the start. Raises
+            `render.NotRendered` or OSError.
+        warning: Whether starting may lose newer data.
+        max_age_s: Seconds, from when the policy was called, after which the decision must be made again.
+    """
+
+    message: str
+    prepare: Callable[[], None] | None = None
+    warning: bool = False
+    max_age_s: float = math.inf
+
+
+class StartPolicy(Protocol):
+    """The topology-specific part of the gate. All methods but `on_serving` run in the gate's thread."""
+
+    def decide(self, waited_s: float) -> StartDecision:
+        """Decide whether the server may start, `waited_s` seconds after the request."""
+        ...
+
+    def on_request(self) -> None:
+        """Handle a new start request, before the first decision."""
+
+    def on_serving(self) -> None:
+        """Handle a poll in which the server is serving."""
+
+    def on_exit(self) -> None:
+        """Handle the server's exit."""
+
+
+class StartupGate:
+    """The handler of start requests. Call `on_poll` with every poll, and `run` in its own thread."""
+
+    def __init__(self, environment: Environment, monitor: Watch, policy: StartPolicy, log: Log) -> None:
+        """Create the IPC channel for the server container. Raises OSError."""
+        self._monitor = monitor
+        self._policy = policy
+        self._log = log
+        self._channel = IpcChannel(environment.run / "start")
+        # After an agent restart, a previously permitted server may be running or about to start.
+        self.failsafe = Failsafe(environment.run / GUARANTEE_FILE, permitted=bool(self._channel.answered()))
+        self._server_seen = False
+        self._exit_poll: int | None = None
+        self._message = ""
+        self.held_since: float | None = None
+        """The monotonic time since which a start has been held, or None if no start is pending."""
+
+    @property
+    def held(self) -> bool:
+        """Return whether no server is running and none can start until the gate permits it."""
+        return self.failsafe.held
+
+    @property
+    def hold_reason(self) -> str:
+        """Return why the pending start is not permitted yet, or "" if no start is pending."""
+        return self._message if self.held_since is not None else ""
+
+    def on_poll(self, state: ServerState) -> None:
+        """Process a poll, and revoke the permission to start once the server has exited."""
+        if state.serving:
+            self._policy.on_serving()
+        if state.phase is not Phase.DOWN:
+            self._server_seen = True
+        elif self._server_seen:
+            self._server_seen = False
+            self.failsafe.revoke()
+            self._channel.take_back()
+            self._exit_poll = state.number
+            self._channel.knock()
+
+    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
+        """Handle start requests until `stopping` is set."""
+        while not stopping.is_set():
+            beat()
+            self._report_exit()
+            token = self._channel.asked()
+            if token:
+                self._handle_request(token, stopping, beat)
+                continue
+            if not self.held and self._monitor.state.phase is Phase.DOWN:
+                self._channel.ring()  # The previous agent may have exited before it woke the script.
+            self._channel.wait(IDLE_WAIT_S)
+
+    def _report_exit(self) -> None:
+        exit_poll, self._exit_poll = self._exit_poll, None
+        if exit_poll is not None:
+            self._monitor.wait(exit_poll - 1, 1.0)  # Listeners run before the state is published, so wait for that.
+            self._policy.on_exit()
+
+    def _handle_request(self, token: str, stopping: threading.Event, beat: Callable[[], None]) -> None:
+        """Evaluate one start request until it is answered or replaced by another."""
+        self.failsafe.revoke()
+        self._policy.on_request()
+        self._message = ""
+        requested_at = self.held_since = time.monotonic()
+        while not stopping.is_set() and self._channel.asked() == token:
+            beat()
+            if self._monitor.state.phase is not Phase.DOWN:
+                # The requesting script is the container's only process, so the previous server has exited. Wait for the
+                # monitor to notice, rather than decide on that server's stale state.
+                self._monitor.poke()
+                self._channel.wait(EXIT_CHECK_S)
+                continue
+            self._report_exit()
+            began_at = time.monotonic()
+            decision = self._policy.decide(began_at - requested_at)
+            self._log_if_changed(decision)
+            # Once a start is intended, peers no longer see `held`. Decide again if a peer may still act on an earlier
+            # guarantee, or if this decision took so long that its inputs may be stale.
+            may_start = self.failsafe.intend(start=decision.prepare is not None)
+            if decision.prepare is not None and may_start and time.monotonic() - began_at <= decision.max_age_s:
+                self._permit(token, decision.prepare)
+            else:
+                self._channel.wait(RETRY_S)
+        self.failsafe.intend(start=False)
+        self.held_since = None
+
+    def _permit(self, token: str, prepare: Callable[[], None]) -> None:
+        try:
+            prepare()
+        except (render.NotRendered, OSError) as error:
+            # The container exits with this message, which then appears in the Pod's status.
+            self._log.error("gate", f"cannot start the server: {error}")
+            self._channel.answer(token, str(error))
+        else:
+            self.failsafe.permit()
+            self._channel.answer(token)
+            self._monitor.poke()
+
+    def _log_if_changed(self, decision: StartDecision) -> None:
+        if decision.message != self._message:
+            self._message = decision.message
+            (self._log.warning if decision.warning else self._log.info)("gate", decision.message)
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The start policy of a replication group.
+
+
+class ReplicationStartPolicy(StartPolicy):
+    """The `StartPolicy` that starts the server in the role that the failover mode selects."""
+
+    def __init__(
+        self,
+        environment: Environment,
+        mode: FailoverMode,
+        status: StatusReporter,
+        peers: Peers,
+        other_members: Callable[[], Collection[Member]],
+    ) -> None:
+        """Create the policy. `other_members` returns the members to query."""
+        self._environment = environment
+        self._mode = mode
+        self._status = status
+        self._peers = peers
+        self._other_members = other_members
+        self._recent = RecentStatusCache[MemberStatus](loads)
+
+    def decide(self, waited_s: float) -> StartDecision:
+        """Query the peers and apply the failover mode's startup rules.
+
+        The decision has no maximum age, because a query to an unreachable Sentinel alone takes a second.
+        """
+        statuses = self._peers.ask(self._other_members(), PEER_TIMEOUT_S)
+        with_cached = self._recent.added_to(statuses)
+        verdict = self._evaluate(statuses, waited_s)
+        if isinstance(verdict, StartAs) and verdict.writable and len(with_cached) > len(statuses):
+            verdict = self._evaluate(with_cached, waited_s)
+        if isinstance(verdict, StartAs):
+            return StartDecision(str(verdict), partial(self._prepare, verdict), verdict.warning)
+        return StartDecision(str(verdict))
+
+    def _evaluate(self, statuses: Mapping[Member, MemberStatus], waited_s: float) -> StartAs | Wait:
+        try:
+            me = self._status.now()
+        except (OSError, Unreadable) as error:
+            # A replica without a primary accepts no writes, so there is no need to wait for the disk.
+            return StartAs(f"cannot read the data directory ({error}); see the server's log", warning=True)
+        return self._mode.start_as(me, statuses, waited_s)
+
+    def _prepare(self, verdict: StartAs) -> None:
+        env = self._environment
+        primary = None if verdict.follow is None else Address(env.host_of(verdict.follow), env.client_port)
+        render.follow(env, primary, writable=verdict.writable)
+        sentinels = acl.wanted(env)
+        render.write(env)
+        acl.note(env, sentinels)
+
+
+# ----------------------------------------------------------------------------------------------------------------------
 # Detection of data that cannot be loaded: the server repeatedly exits before it serves.
 #
 # A corrupt AOF or a dataset that exceeds the memory limit makes every start fail. So does an invalid directive, but
 # then the server exits before it writes its PID file, and the attempt is not counted.
 
-ENOUGH = 4
+MAX_FAILED_STARTS = 4
 """Consecutive failed starts after which the data counts as unloadable.
 
 With the kubelet's restart backoff that takes about a minute, as long as peers wait for newer data (`Rules.stuck_s`).
 """
 
 
-class Attempts:
+class FailedStarts:
     """A counter of consecutive failed starts. It resets when the agent restarts."""
 
-    def __init__(self, written: Path) -> None:
-        """Create the counter. `written` is the path of the server's PID file."""
-        self._pid_file = written
+    def __init__(self, pid_file: Path) -> None:
+        """Create the counter. `pid_file` is the path of the server's PID file."""
+        self._pid_file = pid_file
         self._in_progress = False
         self._failed = 0
         self._has_set_aside = False
 
-    def permitted(self, verdict: Start) -> None:
+    def record_permit(self, verdict: Start) -> None:
         """Record that a server is about to start, and remove the old PID file. Raises OSError."""
         self._pid_file.unlink(missing_ok=True)
         self._in_progress = True
         self._has_set_aside |= verdict.without_data
 
-    def served(self) -> None:
+    def reset(self) -> None:
         """Reset the counter, because the server is serving."""
         self._in_progress, self._failed = False, 0
 
-    def asked(self) -> None:
+    def record_request(self) -> None:
         """Record a new start request. The previous start failed if its server wrote the PID file but never served."""
         self._failed += self._in_progress and self._pid_file.exists()
         self._in_progress = False
 
     @property
-    def in_vain(self) -> bool:
+    def data_unloadable(self) -> bool:
         """Return whether so many starts have failed that the data on disk counts as unloadable."""
-        return self._failed >= ENOUGH
+        return self._failed >= MAX_FAILED_STARTS
 
-    def worth(self, me: MemberStatus) -> MemberStatus:
+    def status_as_primary(self, me: MemberStatus) -> MemberStatus:
         """Return the status to rank this member by. A primary with unloadable data ranks below every replica."""
-        return replace(me, data=Data()) if self.in_vain and me.role is Role.PRIMARY else me
+        return replace(me, data=Data()) if self.data_unloadable and me.role is Role.PRIMARY else me
 
-    def as_copy(self, me: MemberStatus) -> MemberStatus:
+    def status_as_replica(self, me: MemberStatus) -> MemberStatus:
         """Return the status to report to peers. A replica omits unloadable data, so that its primary does not wait."""
-        return replace(me, data=Data()) if self.in_vain and me.role is Role.REPLICA else me
+        return replace(me, data=Data()) if self.data_unloadable and me.role is Role.REPLICA else me
 
-    def revised(self, verdict: Start, me: MemberStatus, told: Told) -> Start:
+    def amend(self, verdict: Start, me: MemberStatus, statuses: Mapping[Member, MemberStatus]) -> Start:
         """Amend the verdict to set unloadable data aside, provided that another node serves that data.
 
         The only copy is never moved. Data is set aside at most once per agent process: a further failure has another
         cause, and repeated copies would fill the volume.
         """
-        if not self.in_vain or self._has_set_aside or not (verdict.cedes or _has_serving_primary(me, told)):
+        if not self.data_unloadable or self._has_set_aside or not (verdict.cedes or _has_serving_primary(me, statuses)):
             return verdict
-        why = f"{verdict.why}; it ended {self._failed} times before it served, so its data is set aside"
+        why = f"{verdict.why}; setting its data aside because the server exited {self._failed} times before serving"
         return replace(verdict, why=why, warning=True, without_data=True)
 
 
-def _has_serving_primary(me: MemberStatus, told: Told) -> bool:
+def _has_serving_primary(me: MemberStatus, statuses: Mapping[Member, MemberStatus]) -> bool:
     """Return whether this member is a replica with data whose primary is serving."""
     if me.role is not Role.REPLICA or me.data.kind is Kind.NOTHING:
         return False
-    return any(peer.node_id == me.primary_id and peer.server is Server.UP and peer.entrusted for peer in told.values())
+    return any(
+        peer.node_id == me.primary_id and peer.server is Server.UP and peer.entrusted for peer in statuses.values()
+    )
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -184,9 +402,9 @@ def _has_serving_primary(me: MemberStatus, told: Told) -> bool:
 class MembershipState(Enum):
     """Whether a stopped member still belongs to the cluster, according to its peers."""
 
-    MEMBER = "it is one of them, or they all come back together"
-    FORMER = "they serve all slots, its shard none of them, and nobody knows it"
-    UNSURE = "not enough of them were heard"
+    MEMBER = "a peer knows the node, or all nodes are restarting together"
+    FORMER = "other shards serve all slots, and no peer knows the node"
+    UNKNOWN = "too few peers responded"
 
 
 def knows_other_shards(me: MemberStatus) -> bool:
@@ -196,8 +414,8 @@ def knows_other_shards(me: MemberStatus) -> bool:
     )
 
 
-def standing(me: MemberStatus, told: Told) -> MembershipState:
-    """Classify the stopped member `me` by the peer statuses in `told`.
+def classify_membership(me: MemberStatus, statuses: Mapping[Member, MemberStatus]) -> MembershipState:
+    """Classify the stopped member `me` by the peer statuses in `statuses`.
 
     Only running servers can show that the node was forgotten, since a node table on disk may be as stale as its own.
     One peer that knows the node proves membership, whereas a server that could not be polled proves nothing. If the
@@ -205,7 +423,7 @@ def standing(me: MemberStatus, told: Told) -> MembershipState:
     """
     if not knows_other_shards(me):
         return MembershipState.MEMBER
-    running = [status for status in told.values() if status.server is Server.UP]
+    running = [status for status in statuses.values() if status.server is Server.UP]
     if any(status.knows_asker for status in running):
         return MembershipState.MEMBER
     serving = [status for status in running if status.role is Role.PRIMARY and status.slots]
@@ -214,218 +432,133 @@ def standing(me: MemberStatus, told: Told) -> MembershipState:
     forgotten = all(status.knows_asker is False for status in running)
     if forgotten and union(status.slots for status in serving) == SlotSet.all():
         return MembershipState.FORMER
-    if not running and any(status.member.shard != me.member.shard for status in told.values()):
+    if not running and any(status.member.shard != me.member.shard for status in statuses.values()):
         return MembershipState.MEMBER
-    return MembershipState.UNSURE
+    return MembershipState.UNKNOWN
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The gate.
+# The start policy of a cluster.
 #
-# The server container requests each start over an `IpcChannel`. The gate checks that the volume belongs to a current
-# member (`standing`), applies the startup rules (`cluster_startup.decide`), and renders the configuration just before
-# it permits the start. The container moves any files aside, because only it can write to the data volume.
+# The server container moves any files aside, because only it can write to the data volume.
 
-AT_REST_S = 1.0
-ASK_AGAIN_S = 0.1
-NOTICED_S = 0.02
-"""Seconds between checks of whether the monitor has noticed the server's exit."""
-ASK_S = 0.5
-"""The timeout of requests to peers, in seconds."""
-TOLD_S = 1.0
-"""Seconds for which a peer's status, and a verdict based on it, stays valid."""
-PROMISED = "promised"
-"""The file that preserves the time of the last failsafe guarantee across agent restarts."""
+STATUS_MAX_AGE_S = 1.0
+"""Seconds for which a peer's status, and a decision based on it, stays valid."""
 SET_ASIDE = "set-aside"
 """The file that names the directory into which `start.sh` moves the data that the server must not load."""
 
 
-class StartupGate:
-    """The gate that decides each start request. Call `listen` with every poll, and `run` in its own thread."""
+class ClusterStartPolicy(StartPolicy):
+    """The `StartPolicy` that checks the node's membership and applies the cluster's startup rules."""
 
     def __init__(
-        self, environment: Environment, watch: Watch, rules: Callable[[], Rules], upstream: Upstream, log: Log
+        self,
+        environment: Environment,
+        status: StatusReporter,
+        peers: Peers,
+        rules: Callable[[], Rules],
+        upstream: Upstream,
+        *,
+        log: Log,
     ) -> None:
-        """Create the IPC channel for the server container. `rules` is called for each decision."""
-        self._upstream = upstream
-        self._rules = rules
+        """Create the policy. `rules` is called for each decision."""
         self._environment = environment
-        self._watch = watch
+        self._status = status
+        self._peers = peers
+        self._rules = rules
+        self._upstream = upstream
         self._log = log
-        self._channel = IpcChannel(environment.run / "start")
-        # After an agent restart, a previously permitted server may be running or about to start.
-        self._failsafe = Failsafe(environment.run / PROMISED, permitted=bool(self._channel.answered()))
-        self._attempts = Attempts(environment.run / render.PROCESS_FILE)
-        self._server_seen = False
-        self._died_at: int | None = None
+        self._failed_starts = FailedStarts(environment.run / render.PROCESS_FILE)
         self._recent = RecentStatusCache[MemberStatus](loads)
-        self._verdict = ""
-        self.holding_since: float | None = None
+        self._received: dict[Member, tuple[float, MemberStatus]] = {}
+        """The peers' statuses since the last start request, each with the monotonic time of the query."""
 
-    @property
-    def held(self) -> bool:
-        """Return whether no server is running and none can start until the gate permits it."""
-        return self._failsafe.held
+    def decide(self, waited_s: float) -> StartDecision:
+        """Query the peers and apply the startup rules."""
+        verdict = self._evaluate(waited_s)
+        if isinstance(verdict, Start):
+            return StartDecision(str(verdict), partial(self._prepare, verdict), verdict.warning, STATUS_MAX_AGE_S)
+        return StartDecision(str(verdict))
 
-    @property
-    def waits_for(self) -> str:
-        """Return why the pending start is not permitted yet, or "" if no start is pending."""
-        return self._verdict if self.holding_since is not None else ""
+    def on_request(self) -> None:
+        """Count the previous start if it failed, and discard the peers' statuses."""
+        self._failed_starts.record_request()
+        self._received = {}
 
-    def promise(self, me: MemberStatus, asker: MemberStatus) -> MemberStatus:
-        """Return the local status `me` as it may be sent to the peer `asker`.
+    def on_serving(self) -> None:
+        """Reset the count of failed starts."""
+        self._failed_starts.reset()
+
+    def on_exit(self) -> None:
+        """Notify the replicas as soon as the local primary has exited, so that one of them can take over."""
+        me = self._status.or_nothing()
+        if me.role is Role.PRIMARY and me.entrusted:
+            self._peers.ask([node.member for node in me.followers if node.member], PEER_TIMEOUT_S)
+
+    def status_for(self, me: MemberStatus, peer: MemberStatus, failsafe: Failsafe) -> MemberStatus:
+        """Return the local status `me` as it may be sent to `peer`.
 
         A replica may take over when it sees `held`, so the guarantee is recorded first. If the guarantee cannot be
         given, the status reports a loading server instead.
         """
         # A peer without a node ID may be a replica whose agent cannot build its status yet.
-        may_act = asker.running and (follows(asker, me.node_id) or not asker.node_id)
+        may_act = peer.running and (follows(peer, me.node_id) or not peer.node_id)
         if not me.held or not may_act:
-            return self._attempts.as_copy(me)
+            return self._failed_starts.status_as_replica(me)
         try:
-            if self._failsafe.give():
-                return self._attempts.worth(me)
+            if failsafe.guarantee():
+                return self._failed_starts.status_as_primary(me)
         except OSError as error:
-            self._log.error("gate", f"a promise can't be noted, and isn't given: {error}")
+            self._log.error("gate", f"not allowing a takeover: cannot record the failsafe guarantee: {error}")
         return replace(me, held=False, server=Server.LOADING)
 
-    def listen(self, state: ServerState) -> None:
-        """Process a poll, and revoke the permission to start once the server has exited."""
-        if state.serving:
-            self._attempts.served()
-        if state.phase is not Phase.DOWN:
-            self._server_seen = True
-        elif self._server_seen:
-            self._server_seen = False
-            self._failsafe.withdraw()
-            self._channel.take_back()
-            self._died_at = state.number
-            self._channel.knock()
-
-    def run(self, telling: StatusReporter, peers: Peers, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Handle start requests until `stopping` is set."""
-        while not stopping.is_set():
-            beat()
-            self._notify_replicas(telling, peers)
-            token = self._channel.asked()
-            if token:
-                self._handle_request(token, telling, peers, stopping, beat)
-                continue
-            if not self.held and self._watch.state.phase is Phase.DOWN:
-                self._channel.ring()  # The previous agent may have exited before it woke the script.
-            self._channel.wait(AT_REST_S)
-
-    def _notify_replicas(self, telling: StatusReporter, peers: Peers) -> None:
-        """Notify the replicas as soon as the local primary has exited, so that one of them can take over."""
-        died_at, self._died_at = self._died_at, None
-        if died_at is None:
-            return
-        self._watch.wait(died_at - 1, 1.0)  # Listeners run before the state is published, so wait for that.
-        me = telling.or_nothing()
-        if me.role is Role.PRIMARY and me.entrusted:
-            peers.ask([node.member for node in me.followers if node.member], ASK_S)
-
-    def _handle_request(
-        self,
-        token: str,
-        telling: StatusReporter,
-        peers: Peers,
-        stopping: threading.Event,
-        beat: Callable[[], None],
-    ) -> None:
-        """Evaluate one start request until it is answered or replaced by another."""
-        self._failsafe.withdraw()
-        self._attempts.asked()
-        self._verdict = ""
-        requested_at = self.holding_since = time.monotonic()
-        cache: dict[Member, tuple[float, MemberStatus]] = {}
-        while not stopping.is_set() and self._channel.asked() == token:
-            beat()
-            if self._watch.state.phase is not Phase.DOWN:
-                # The requesting script is the container's only process, so the previous server has exited. Wait for the
-                # monitor to notice, rather than decide on that server's stale state.
-                self._watch.poke()
-                self._channel.wait(NOTICED_S)
-                continue
-            self._notify_replicas(telling, peers)
-            began_at = time.monotonic()
-            verdict = self._evaluate(telling, peers, cache, began_at - requested_at)
-            self._log_verdict(verdict)
-            # Once a start is intended, peers no longer see `held`. Decide again if a peer may still act on an earlier
-            # guarantee, or if this decision took so long that its inputs may be stale.
-            may_start = self._failsafe.intend(start=isinstance(verdict, Start))
-            if isinstance(verdict, Start) and may_start and time.monotonic() - began_at <= TOLD_S:
-                self._permit(token, verdict)
-            else:
-                self._channel.wait(ASK_AGAIN_S)
-        self._failsafe.intend(start=False)
-        self.holding_since = None
-
-    def _evaluate(
-        self,
-        telling: StatusReporter,
-        peers: Peers,
-        heard: dict[Member, tuple[float, MemberStatus]],
-        waited_s: float,
-    ) -> Start | Hold:
+    def _evaluate(self, waited_s: float) -> Start | Hold:
         rules = self._rules()
         try:
-            me = self._attempts.worth(telling.now())
+            me = self._failed_starts.status_as_primary(self._status.now())
         except (OSError, Unreadable) as error:
             # An unreadable disk is not an empty one, and the next read may succeed.
-            why = f"its disk tells nothing ({error})"
-            if waited_s < rules.disk_s:
-                return Hold(why, rules.disk_s)
-            return Start(f"{why}, and its own server will say why")
-        statuses = self._query_peers(me, peers, heard)
+            reason = f"cannot read the data directory ({error})"
+            return Hold(reason, rules.disk_s) if waited_s < rules.disk_s else Start(f"{reason}; see the server's log")
+        statuses = self._query_peers(me)
         with_cached = self._recent.added_to(statuses)
-        membership = standing(me, statuses)
+        membership = classify_membership(me, statuses)
         if membership is MembershipState.FORMER:
-            return Start("what is on its disk is a former member's and is set aside", warning=True, anew=True)
+            return Start("the data on disk belongs to a former member and is set aside", warning=True, anew=True)
         verdict = decide(me, statuses, waited_s, rules=rules)
         if isinstance(verdict, Start) and not verdict.cedes and len(with_cached) > len(statuses):
             cached_verdict = decide(me, with_cached, waited_s, rules=rules)
             verdict = cached_verdict if isinstance(cached_verdict, Hold) else verdict
-        if membership is MembershipState.UNSURE and isinstance(verdict, Start) and waited_s < rules.former_s:
-            return Hold("nobody has told yet that it is one of the cluster", rules.former_s)
-        return self._attempts.revised(verdict, me, statuses) if isinstance(verdict, Start) else verdict
+        if membership is MembershipState.UNKNOWN and isinstance(verdict, Start) and waited_s < rules.former_s:
+            return Hold("no peer has confirmed yet that this node is still in the cluster", rules.former_s)
+        return self._failed_starts.amend(verdict, me, statuses) if isinstance(verdict, Start) else verdict
 
-    def _query_peers(
-        self, me: MemberStatus, peers: Peers, heard: dict[Member, tuple[float, MemberStatus]]
-    ) -> Mapping[Member, MemberStatus]:
-        """Query the relevant peers, update the cache `heard`, and return the statuses that are still valid.
+    def _query_peers(self, me: MemberStatus) -> Mapping[Member, MemberStatus]:
+        """Query the relevant peers, and return the statuses received for this request that are still valid.
 
         Besides the shard's replicas, this queries the primaries of other shards, which know whether this node is still
         a member and whether its slots have newer owners. Those owners are queried too, even if the local `nodes.conf`
         does not list them.
         """
         has_no_claim = me.role is Role.REPLICA or not me.entrusted
-        if has_no_claim and not knows_other_shards(me) and not self._attempts.in_vain:
+        if has_no_claim and not knows_other_shards(me) and not self._failed_starts.data_unloadable:
             return {}
-        requested_at = time.monotonic()
+        requested_at, received = time.monotonic(), self._received
         replicas = {node.member for node in me.followers}
-        claimants = {node.member for _, status in heard.values() for node in status.claims if node.slots & me.slots}
+        claimants = {node.member for _, status in received.values() for node in status.claims if node.slots & me.slots}
         others = {node.member for node in me.owners} | claimants - {me.member}
-        stale = {node for node in others if node and requested_at - heard.get(node, (float("-inf"),))[0] > TOLD_S / 2}
-        for member, status in peers.ask([member for member in replicas | stale if member], ASK_S).items():
-            heard[member] = (requested_at, status)
+        fresh = {member for member, (at, _) in received.items() if requested_at - at <= STATUS_MAX_AGE_S / 2}
+        to_query = [member for member in replicas | (others - fresh) if member]
+        for member, status in self._peers.ask(to_query, PEER_TIMEOUT_S).items():
+            received[member] = (requested_at, status)
         now = time.monotonic()
-        return {member: status for member, (at, status) in heard.items() if now - at <= TOLD_S}
+        return {member: status for member, (at, status) in received.items() if now - at <= STATUS_MAX_AGE_S}
 
-    def _permit(self, token: str, verdict: Start) -> None:
-        try:
-            self._request_set_aside(verdict)
-            self._upstream.judge("" if verdict.anew else self._table(verdict))
-            render.write(self._environment)
-            self._attempts.permitted(verdict)
-        except (render.NotRendered, OSError) as error:
-            # The container exits with this message, which then appears in the Pod's status.
-            self._log.error("gate", f"the server can't start: {error}")
-            self._channel.answer(token, str(error))
-        else:
-            self._failsafe.permit()
-            self._channel.answer(token)
-            self._watch.poke()
+    def _prepare(self, verdict: Start) -> None:
+        self._request_set_aside(verdict)
+        self._upstream.judge("" if verdict.anew else self._node_table(verdict))
+        render.write(self._environment)
+        self._failed_starts.record_permit(verdict)
 
     def _request_set_aside(self, verdict: Start) -> None:
         """Write or remove the request to set data aside. The directory has a timestamp, so nothing is overwritten."""
@@ -435,10 +568,10 @@ class StartupGate:
             return
         folder = f"set-aside-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
         replace_file(file, f"{folder}\n".encode())
-        reason = "of the former member" if verdict.anew else "that its server can't load"
-        self._log.warning("gate", f"the node table and the data {reason} go to {folder} on its volume")
+        reason = "they belong to a former member" if verdict.anew else "the server cannot load them"
+        self._log.warning("gate", f"moving nodes.conf and the data files to {folder} on the volume: {reason}")
 
-    def _table(self, verdict: Start) -> str:
+    def _node_table(self, verdict: Start) -> str:
         """Return the node table that the server will start with.
 
         If the node cedes its slots or its data is set aside, the table is also written for the container to install.
@@ -451,10 +584,3 @@ class StartupGate:
         else:
             file.unlink(missing_ok=True)
         return table
-
-    def _log_verdict(self, verdict: Start | Hold) -> None:
-        """Log the verdict if it has changed."""
-        if str(verdict) != self._verdict:
-            self._verdict = str(verdict)
-            log = self._log.warning if isinstance(verdict, Start) and verdict.warning else self._log.info
-            log("gate", self._verdict)

@@ -15,10 +15,10 @@ from tests.unit.kube.pod_builders import PODS, SETS, pod, workload
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.monitor import Phase, ServerState
-from valkeyctl.agent.reconcile.health import HealthResult, judge
-from valkeyctl.agent.reconcile.leader import Leader
-from valkeyctl.agent.reconcile.lock import CLUSTER_DUTY, ReconcileLock
+from valkeyctl.agent.reconcile.health import HealthResult, check_cluster
+from valkeyctl.agent.reconcile.leader import Leader, ReconcileLock
 from valkeyctl.agent.runtime import Runtime
+from valkeyctl.agent.topology import cluster_hooks
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.kube.client import Api, connect
 from valkeyctl.kube.desired_cluster_state import DeclaredState, write_declared
@@ -64,6 +64,9 @@ class OwnServer:
 
     def wait(self, after: int, timeout_s: float) -> ServerState:  # noqa: ARG002 - the monitor's signature
         time.sleep(min(timeout_s, 0.1))
+        return self.state
+
+    def look_again(self, timeout_s: float) -> ServerState:  # noqa: ARG002 - the monitor's signature
         return self.state
 
     def poke(self) -> None:
@@ -114,14 +117,14 @@ class Agent:
             beat=self.beats.append,
         )
         api = connect(scene.fake.kubeconfig, None)
-        self.leader = Leader(self.runtime, api=lambda: api)
+        self.leader = Leader(self.runtime, lambda: api, cluster_hooks(self.environment))
         self._thread = threading.Thread(target=self.leader.run, daemon=True)
 
     def turns(self, api: Api) -> ReconcileLock[DeclaredState]:
-        return ReconcileLock(self.runtime, api, CLUSTER_DUTY)
+        return ReconcileLock(self.runtime, api, cluster_hooks(self.environment))
 
     def judgement(self) -> HealthResult:
-        return judge(self.environment, self.runtime.server.state)
+        return check_cluster(self.environment, self.runtime.server.state)
 
     def start(self) -> None:
         self._thread.start()

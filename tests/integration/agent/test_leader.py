@@ -30,7 +30,7 @@ from tests.timeouts import TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
 from valkeyctl.agent.reconcile import heal
-from valkeyctl.agent.reconcile.outcome import End, ReconcileResult
+from valkeyctl.agent.reconcile.leader import Outcome, ReconcileResult
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.plan import Done
@@ -65,7 +65,7 @@ def formed(scene: Scene) -> Scene:
 
 
 def turn(scene: Scene, agent: Agent) -> ReconcileResult:
-    return agent.turns(scene.api).take(after_others=True, missing_since={})
+    return agent.turns(scene.api).try_reconcile(after_others=True, missing_since={})
 
 
 def ready(scene: Scene, spec: Spec = FORMED) -> bool:
@@ -89,9 +89,9 @@ def writes(scene: Scene) -> list[tuple[str, str]]:
 
 
 def test_at_rest_it_asks_nobody_and_once_labels_its_own_pod(formed: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("valkeyctl.agent.reconcile.leader.CALM_S", 0.3)
+    monkeypatch.setattr("valkeyctl.agent.reconcile.leader.LABEL_DELAY_S", 0.3)
     agent = formed.agent()
-    eventually(lambda: not agent.judgement().troubles)
+    eventually(lambda: not agent.judgement().problems)
     formed.fake.seen.clear()
     agent.start()
     time.sleep(2.5)
@@ -104,8 +104,8 @@ def test_at_rest_it_asks_nobody_and_once_labels_its_own_pod(formed: Scene, monke
 def test_the_label_follows_the_role_and_survives_an_api_server_that_fails(
     formed: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("valkeyctl.agent.reconcile.leader.CALM_S", 0.1)
-    monkeypatch.setattr("valkeyctl.agent.reconcile.leader.SHORTEST_S", 0.3)
+    monkeypatch.setattr("valkeyctl.agent.reconcile.leader.LABEL_DELAY_S", 0.1)
+    monkeypatch.setattr("valkeyctl.agent.reconcile.leader.LABEL_MIN_BACKOFF_S", 0.3)
     agent = formed.agent()
     agent.start()
     labels = formed.fake.objects["/api/v1/namespaces/valkey/pods/sessions-s0-0"]["metadata"]["labels"]
@@ -117,7 +117,7 @@ def test_the_label_follows_the_role_and_survives_an_api_server_that_fails(
     eventually(lambda: label() == "primary")
     formed.fake.fault = lambda _method, _path: 500
     fail_over(formed.fleet, Member(0, 1))
-    eventually(lambda: "could not be written" in agent.log)
+    eventually(lambda: "cannot write the role label" in agent.log)
     formed.fake.fault = lambda _method, _path: None
     eventually(lambda: label() == "replica")
 
@@ -127,20 +127,20 @@ def test_the_label_follows_the_role_and_survives_an_api_server_that_fails(
 
 def test_what_is_right_is_left_alone_and_the_status_told_once(formed: Scene) -> None:
     agent = formed.agent()
-    assert turn(formed, agent).end is End.RIGHT
+    assert turn(formed, agent).outcome is Outcome.UNCHANGED
     assert (formed.status["phase"], formed.status["observer"]) == ("Ready", "agent sessions-s0-0")
     formed.fake.seen.clear()
-    assert turn(formed, agent).end is End.RIGHT
+    assert turn(formed, agent).outcome is Outcome.UNCHANGED
     assert {path for _, path in writes(formed)} == {LEASE}
 
 
 def test_the_slots_of_a_shard_that_was_leaving_when_up_was_killed_stay_in_the_status(
     formed: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(heal, "TURN_S", 1.0)
+    monkeypatch.setattr(heal, "CLUSTER_TIMEOUT_S", 1.0)
     turn(formed, formed.agent())
     formed.declare(replace(FORMED, shards=2, layout=planned_layout(2, SPEC.layout)))
-    assert turn(formed, formed.agent()).end is End.NOT_HEALED
+    assert turn(formed, formed.agent()).outcome is Outcome.FAILED
     assert json.loads(formed.status["layout"]) == describe_layout(SPEC.layout)
 
 
@@ -187,8 +187,8 @@ def test_all_disks_that_come_back_empty_are_told_and_left_to_a_person(formed: Sc
     formed.fleet.start()
     formed.publish()
     found = turn(formed, formed.agent())
-    assert found.end is End.NOT_HEALED
-    assert "every disk came back empty" in found.why
+    assert found.outcome is Outcome.FAILED
+    assert "every disk came back empty" in found.cause
     assert "allowDataLoss" in formed.status["failure"]
     conditions = {c["type"]: c for c in json.loads(formed.status["conditions"])}
     assert conditions["Ready"]["status"] == "False"
@@ -209,7 +209,7 @@ def test_all_pods_under_new_addresses_keep_ids_and_data(formed: Scene) -> None:
 def test_the_declared_takeover_counts_from_when_the_own_server_missed_them(
     formed: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(heal, "TURN_S", 12.0)
+    monkeypatch.setattr(heal, "CLUSTER_TIMEOUT_S", 12.0)
     formed.declare(replace(FORMED, takeover_after_s=3.0))
     view = look(formed.fleet)
     lost = [member for member, node in view.nodes.items() if node.slots][:2]
@@ -218,8 +218,8 @@ def test_the_declared_takeover_counts_from_when_the_own_server_missed_them(
     formed.publish()
     agent = formed.agent(heirs[0])
     long_ago = dict.fromkeys(lost, time.monotonic() - 60)
-    found = agent.turns(formed.api).take(after_others=True, missing_since=long_ago)
-    assert found.end is End.NOT_HEALED, "two Pods are still missing"
+    found = agent.turns(formed.api).try_reconcile(after_others=True, missing_since=long_ago)
+    assert found.outcome is Outcome.FAILED, "two Pods are still missing"
     assert sorted(m for m, node in look(formed.fleet).nodes.items() if node.slots)[:2] != sorted(lost)
     assert all(look(formed.fleet).nodes[heir].slots for heir in heirs), agent.log
     assert "WARNING leader" in agent.log
@@ -230,7 +230,7 @@ def test_the_declared_takeover_counts_from_when_the_own_server_missed_them(
 def test_a_pod_that_stays_away_is_told_with_its_reason_and_tried_again_ever_less(
     formed: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(heal, "TURN_S", 1.0)
+    monkeypatch.setattr(heal, "CLUSTER_TIMEOUT_S", 1.0)
     formed.fleet.stop(REPLICA)
     formed.publish()
     agent = formed.agent()
@@ -260,7 +260,7 @@ def test_a_pod_that_stays_away_is_told_with_its_reason_and_tried_again_ever_less
 @pytest.mark.core
 def test_nothing_is_touched_before_it_is_declared(scene: Scene) -> None:
     agent = scene.agent()
-    assert turn(scene, agent).end is End.NOT_DECLARED
+    assert turn(scene, agent).outcome is Outcome.NO_DESIRED_STATE
     assert [(m, p) for m, p in writes(scene) if "leases" in p and m == "PUT"] == []
     assert "cluster_known_nodes:1" in str(scene.fleet.ask(ME, "CLUSTER", "INFO"))
 
@@ -268,10 +268,10 @@ def test_nothing_is_touched_before_it_is_declared(scene: Scene) -> None:
 def test_what_is_being_destroyed_is_not_healed(formed: Scene) -> None:
     mark_destroying(formed.api, "valkey", "sessions", OWNER)
     formed.fleet.ask(REPLICA, "CLUSTER", "RESET", "SOFT")
-    assert turn(formed, formed.agent()).end is End.NOT_DECLARED
+    assert turn(formed, formed.agent()).outcome is Outcome.NO_DESIRED_STATE
     formed.declare(FORMED)
     found = turn(formed, formed.agent())
-    assert (found.end, found.why) == (End.NOT_DECLARED, "the instance is being destroyed")
+    assert found.outcome is Outcome.DESTROYING
     assert formed.status["destroying"] == "true"
     assert not ready(formed)
 
@@ -279,25 +279,25 @@ def test_what_is_being_destroyed_is_not_healed(formed: Scene) -> None:
 def test_what_is_about_to_be_paused_is_left_alone(formed: Scene) -> None:
     formed.declare(FORMED, paused=True)
     formed.fleet.stop(REPLICA)
-    assert turn(formed, formed.agent()).end is End.PAUSED
-    assert End.PAUSED.settled, "nothing is owed"
+    assert turn(formed, formed.agent()).outcome is Outcome.PAUSED
+    assert Outcome.PAUSED.settled, "nothing is owed"
     assert [(m, p) for m, p in writes(formed) if "leases" in p and m == "PUT"] == []
 
 
 def test_where_healing_is_switched_off_only_up_heals(formed: Scene) -> None:
     formed.declare(FORMED, heals=False)
     formed.fleet.ask(REPLICA, "CLUSTER", "RESET", "SOFT")
-    assert turn(formed, formed.agent()).end is End.SWITCHED_OFF
+    assert turn(formed, formed.agent()).outcome is Outcome.DISABLED
     assert [(m, p) for m, p in writes(formed) if "leases" in p and m == "PUT"] == []
     assert not ready(formed)
 
 
 def test_one_whose_declaration_goes_in_the_middle_stops(formed: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("valkeyctl.agent.reconcile.heal.LOOK_AGAIN_S", 0.2)
+    monkeypatch.setattr("valkeyctl.agent.reconcile.heal.DESIRED_STATE_CHECK_S", 0.2)
     formed.fleet.stop(REPLICA)
     formed.publish()
     found = _in_the_middle(formed, lambda: formed.fake.objects.pop(DECLARED))
-    assert (found.end, found.why) == (End.STOPPED, "it is not declared like this any more")
+    assert (found.outcome, found.cause) == (Outcome.INTERRUPTED, "the desired state has changed")
     assert not formed.fake.objects[LEASE]["spec"]["holderIdentity"]
 
 
@@ -316,8 +316,8 @@ def test_an_up_gets_the_lease_within_moments_and_finishes(formed: Scene) -> None
         lease.release()
 
     found = _in_the_middle(formed, up)
-    assert found.end is End.STOPPED
-    assert "gives way to" in found.why
+    assert found.outcome is Outcome.INTERRUPTED
+    assert "gives way to" in found.cause
     assert took[0] < TIMEOUT_S
     assert WISH_ANNOTATION not in formed.fake.objects[LEASE]["metadata"]["annotations"]
 
@@ -327,11 +327,11 @@ def test_a_lease_that_others_hold_or_take_is_theirs(formed: Scene) -> None:
     formed.publish()
     theirs = {"holderIdentity": "bob@desk", "leaseDurationSeconds": 60}
     found = _in_the_middle(formed, lambda: formed.fake.put(LEASE, {"spec": theirs}))
-    assert found.end is End.STOPPED
-    assert "taken over by bob@desk" in found.why
+    assert found.outcome is Outcome.INTERRUPTED
+    assert "taken over by bob@desk" in found.cause
     assert formed.fake.objects[LEASE]["spec"]["holderIdentity"] == "bob@desk"
     before = dict(formed.status)
-    assert turn(formed, formed.agent()).end is End.HELD
+    assert turn(formed, formed.agent()).outcome is Outcome.LEASE_HELD
     assert formed.status == before
 
 
@@ -366,7 +366,7 @@ def test_an_api_server_that_fails_stops_nothing_but_the_healing(formed: Scene, f
     formed.fleet.ask(REPLICA, "CLUSTER", "RESET", "SOFT")
     agent = formed.agent()
     agent.start()
-    eventually(lambda: "nothing can be healed now" in agent.log)
+    eventually(lambda: "cannot reconcile" in agent.log)
     assert formed.fleet.ask(ME, "PING")
     formed.fake.fault = lambda _method, _path: None
     eventually(lambda: ready(formed), 30)
@@ -380,7 +380,7 @@ def test_one_that_goes_silent_in_the_middle_ends_the_turn(formed: Scene) -> None
         formed.fake.fault = lambda _method, _path: 503
 
     found = _in_the_middle(formed, silent)
-    assert found.end is End.STOPPED
+    assert found.outcome is Outcome.INTERRUPTED
     formed.fake.fault = lambda _method, _path: None
 
 
@@ -389,15 +389,15 @@ def test_a_status_that_can_not_be_written_stops_no_healing(formed: Scene) -> Non
     formed.fake.fault = lambda method, path: 403 if "events" in path or method == "POST" else None
     formed.fleet.ask(REPLICA, "CLUSTER", "RESET", "SOFT")
     agent = formed.agent()
-    assert turn(formed, agent).end is End.HEALED
+    assert turn(formed, agent).outcome is Outcome.HEALED
     assert STATUS not in formed.fake.objects
-    assert "the status could not be written" in agent.log
+    assert "cannot write the instance's status" in agent.log
 
 
 def test_a_lease_that_somebody_deleted_is_made_anew(formed: Scene) -> None:
     del formed.fake.objects[LEASE]
     formed.fleet.ask(REPLICA, "CLUSTER", "RESET", "SOFT")
-    assert turn(formed, formed.agent()).end is End.HEALED
+    assert turn(formed, formed.agent()).outcome is Outcome.HEALED
     assert formed.fake.objects[LEASE]["metadata"]["annotations"]["valkeyctl/owner"] == OWNER
 
 
@@ -435,13 +435,13 @@ def test_shards_that_an_up_was_to_take_out_are_left_alone_and_the_others_healed(
     formed: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It has narrowed the Role, and then refused, or was killed, before it told the agents."""
-    monkeypatch.setattr(heal, "TURN_S", 8.0)
+    monkeypatch.setattr(heal, "CLUSTER_TIMEOUT_S", 8.0)
     before = look(formed.fleet)
     _, formed.fake.fault = role(shards=2)
     formed.fleet.ask(REPLICA, "CLUSTER", "RESET", "SOFT")
     found = turn(formed, formed.agent())
-    assert found.end is End.NOT_HEALED
-    assert "s2-0, s2-1 may be well" in formed.status["failure"]
+    assert found.outcome is Outcome.FAILED
+    assert "s2-0, s2-1 may be healthy" in formed.status["failure"]
     after = look(formed.fleet)
     assert after.nodes[REPLICA].primary_id == before.nodes[REPLICA].primary_id
     assert plan(FORMED, after) == Done()
@@ -449,7 +449,7 @@ def test_shards_that_an_up_was_to_take_out_are_left_alone_and_the_others_healed(
 
 @pytest.mark.core
 def test_it_asks_for_no_more_than_it_has_a_right_to(formed: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("valkeyctl.agent.reconcile.leader.CALM_S", 0.1)
+    monkeypatch.setattr("valkeyctl.agent.reconcile.leader.LABEL_DELAY_S", 0.1)
     refused, fault = role(shards=3)
     formed.fleet.stop(Member(2, 1))
     formed.publish()
@@ -464,7 +464,7 @@ def test_it_asks_for_no_more_than_it_has_a_right_to(formed: Scene, monkeypatch: 
     formed.publish()
     formed.fake.fault = fault
     eventually(lambda: ready(formed), 30)
-    eventually(lambda: "labelled primary" in agent.log)
+    eventually(lambda: "labeled this Pod as primary" in agent.log)
     # Why a StatefulSet can't create a Pod stands in its events only, which an agent may not list.
     assert {path.partition("?")[0] for _, path in refused} <= {"/api/v1/namespaces/valkey/events"}
     assert {method for method, _ in refused} <= {"GET"}
@@ -487,7 +487,7 @@ def test_who_leads_learns_new_addresses_as_long_as_its_turn_lasts(formed: Scene)
     formed.publish()
     agent = formed.agent()
     agent.start()
-    eventually(lambda: "to heal" in agent.log)
+    eventually(lambda: "reconciling:" in agent.log)
     formed.fake.put(f"{PODS}/sessions-s1-1", pod(1, 1, podIP="127.9.9.9"))
     eventually(lambda: agent.peers.known.get(REPLICA) == "127.9.9.9", 10)
 
@@ -502,7 +502,7 @@ def test_errors_of_a_turn_are_ours(formed: Scene) -> None:
 def test_while_an_up_is_at_it_nothing_heavy_is_imported() -> None:
     """Six agents that all see an instance being made must not take its processor time."""
     script = (
-        "import sys; import valkeyctl.agent.reconcile.leader, valkeyctl.agent.reconcile.lock; "
+        "import sys; import valkeyctl.agent.reconcile.leader, valkeyctl.agent.topology; "
         "print(sorted({'valkeyctl.dataplane.cluster.reconcile', 'valkeyctl.dataplane.cluster.conditions'}"
         " & set(sys.modules)))"
     )

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from valkeyctl.agent.failover.cluster_takeover import ACT_S
-from valkeyctl.agent.startup_gate import PROMISE_S, Failsafe
+from valkeyctl.agent.startup_gate import GUARANTEE_S, Failsafe
 
-STEP_S = st.sampled_from([0.05, ACT_S - 0.2, PROMISE_S - 0.01, PROMISE_S + 0.01])
+STEP_S = st.sampled_from([0.05, ACT_S - 0.2, GUARANTEE_S - 0.01, GUARANTEE_S + 0.01])
 
 
 class Agents(RuleBasedStateMachine):
@@ -57,7 +57,7 @@ class Agents(RuleBasedStateMachine):
     def it_is_answered(self) -> None:
         """It may act for `ACT_S` from when it has asked, if it is told that the server is held."""
         assert self.asked_at is not None
-        if self.was_held and self.promise.give():
+        if self.was_held and self.promise.guarantee():
             self.told_at = self.asked_at
         self.asked_at = None
 
@@ -91,7 +91,7 @@ class Agents(RuleBasedStateMachine):
     @rule()
     def the_server_ends(self) -> None:
         """And the agent notices."""
-        self.promise.withdraw()
+        self.promise.revoke()
         self.permit = False
 
     @rule()
@@ -119,7 +119,7 @@ def test_what_was_noted_and_is_not_understood_counts_as_new(tmp_path: Path, note
     now = 50.0
     promise = Failsafe(tmp_path / "promised", permitted=False, now=lambda: now)
     assert not promise.intend(start=True)
-    now += PROMISE_S + 0.1
+    now += GUARANTEE_S + 0.1
     assert promise.intend(start=True)
 
 
@@ -131,7 +131,7 @@ def test_an_intended_start_that_is_not_permitted_is_held_again(tmp_path: Path) -
     promise = Failsafe(tmp_path / "promised", permitted=False)
     promise.intend(start=True)
     assert not promise.held
-    assert not promise.give()
+    assert not promise.guarantee()
     promise.intend(start=False)
     assert promise.held
-    assert promise.give()
+    assert promise.guarantee()

@@ -9,7 +9,7 @@ import pytest
 from tests.unit.agent.failover.startup_cases import node_id
 from tests.unit.agent.member_statuses import P0, P1, P2, R0, live, primary, replica, snapshot, told
 from valkeyctl.agent.member_status import MemberStatus, Owner, Server
-from valkeyctl.agent.startup_gate import MembershipState, standing
+from valkeyctl.agent.startup_gate import MembershipState, classify_membership
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, equal_layout
 
@@ -31,40 +31,40 @@ def as_replica() -> MemberStatus:
 
 @pytest.mark.parametrize("me", [left(), left(slots=EMPTY), as_replica()], ids=["primary", "no slots", "replica"])
 def test_who_is_known_to_nobody_while_others_serve_everything_is_a_former_member(me: MemberStatus) -> None:
-    assert standing(me, told(*SERVING)) is MembershipState.FORMER
+    assert classify_membership(me, told(*SERVING)) is MembershipState.FORMER
     mate = replace(left(ITS_REPLICA) if me.member == LEFT else left(), followers=())
-    assert standing(me, told(*SERVING, mate)) is MembershipState.FORMER, "its shard comes back with it"
+    assert classify_membership(me, told(*SERVING, mate)) is MembershipState.FORMER, "its shard comes back with it"
 
 
 def test_one_who_knows_it_is_enough() -> None:
     one = replace(SERVING[1], knows_asker=True)
-    assert standing(left(), told(SERVING[0], one, SERVING[2])) is MembershipState.MEMBER
-    assert standing(left(), told(one)) is MembershipState.MEMBER
-    assert standing(left(), told(one, replace(SERVING[2], knows_asker=None))) is MembershipState.MEMBER
+    assert classify_membership(left(), told(SERVING[0], one, SERVING[2])) is MembershipState.MEMBER
+    assert classify_membership(left(), told(one)) is MembershipState.MEMBER
+    assert classify_membership(left(), told(one, replace(SERVING[2], knows_asker=None))) is MembershipState.MEMBER
 
 
 def test_one_who_could_not_be_asked_has_not_said_that_it_does_not_know_it() -> None:
     one = replace(SERVING[1], knows_asker=None)
-    assert standing(left(), told(SERVING[0], one, SERVING[2])) is MembershipState.UNSURE
-    assert standing(left(), told(one)) is MembershipState.UNSURE
-    assert standing(left(), told(*SERVING, replica(live(), R0))) is MembershipState.UNSURE
+    assert classify_membership(left(), told(SERVING[0], one, SERVING[2])) is MembershipState.UNKNOWN
+    assert classify_membership(left(), told(one)) is MembershipState.UNKNOWN
+    assert classify_membership(left(), told(*SERVING, replica(live(), R0))) is MembershipState.UNKNOWN
 
 
 def test_a_shard_that_serves_has_a_use_for_its_members() -> None:
-    assert standing(replace(as_replica(), member=R0), told(*SERVING)) is MembershipState.MEMBER
+    assert classify_membership(replace(as_replica(), member=R0), told(*SERVING)) is MembershipState.MEMBER
 
 
 def test_a_new_node_and_one_that_never_knew_other_shards_are_no_former_members() -> None:
-    assert standing(MemberStatus(LEFT), told(*SERVING)) is MembershipState.MEMBER
-    assert standing(left(owners=()), told(*SERVING)) is MembershipState.MEMBER
+    assert classify_membership(MemberStatus(LEFT), told(*SERVING)) is MembershipState.MEMBER
+    assert classify_membership(left(owners=()), told(*SERVING)) is MembershipState.MEMBER
     mate = Owner(node_id(ITS_REPLICA), ITS_REPLICA, 2, SlotSet.all())
-    assert standing(left(owners=(mate,)), told(*SERVING)) is MembershipState.MEMBER
+    assert classify_membership(left(owners=(mate,)), told(*SERVING)) is MembershipState.MEMBER
 
 
 def test_an_instance_that_comes_back_as_a_whole_is_believed() -> None:
     down = tuple(replace(tale, server=Server.DOWN, knows_asker=None) for tale in SERVING)
-    assert standing(left(), told(*down)) is MembershipState.MEMBER
-    assert standing(left(), told(down[0])) is MembershipState.MEMBER
+    assert classify_membership(left(), told(*down)) is MembershipState.MEMBER
+    assert classify_membership(left(), told(down[0])) is MembershipState.MEMBER
 
 
 @pytest.mark.parametrize(
@@ -74,4 +74,4 @@ def test_an_instance_that_comes_back_as_a_whole_is_believed() -> None:
 )
 def test_is_not_judged_by_some(heard: tuple[MemberStatus, ...]) -> None:
     tales = tuple(replace(tale, knows_asker=None) if tale.server is Server.LOADING else tale for tale in heard)
-    assert standing(left(), told(*tales)) is MembershipState.UNSURE
+    assert classify_membership(left(), told(*tales)) is MembershipState.UNKNOWN

@@ -32,7 +32,14 @@ from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.cluster_startup import Rules
 from valkeyctl.agent.member_status import MemberStatus, Owner, Server
 from valkeyctl.agent.monitor import Phase
-from valkeyctl.agent.startup_gate import ENOUGH, PROMISE_S, SET_ASIDE, TOLD_S, StartupGate
+from valkeyctl.agent.startup_gate import (
+    GUARANTEE_S,
+    MAX_FAILED_STARTS,
+    SET_ASIDE,
+    STATUS_MAX_AGE_S,
+    ClusterStartPolicy,
+    StartupGate,
+)
 from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Member
 
@@ -55,7 +62,9 @@ class Held:
 
     def another(self) -> StartupGate:
         """A gate as a new agent makes it."""
-        self.gate = StartupGate(self.environment, self.watch, lambda: self.rules, self, Log(to=self.log))  # type: ignore[arg-type]
+        log = Log(to=self.log)
+        self.policy = ClusterStartPolicy(self.environment, self.telling, self.peers, lambda: self.rules, self, log=log)  # type: ignore[arg-type]
+        self.gate = StartupGate(self.environment, self.watch, self.policy, log)  # type: ignore[arg-type]
         return self.gate
 
     def judge(self, table: str) -> None:
@@ -63,7 +72,10 @@ class Held:
         self.tables.append(table)
 
     def running(self) -> Running:
-        return Running(lambda stopping: self.gate.run(self.telling, self.peers, stopping, lambda: None))  # type: ignore[arg-type]
+        return Running(lambda stopping: self.gate.run(stopping, lambda: None))
+
+    def status_for(self, me: MemberStatus, peer: MemberStatus) -> MemberStatus:
+        return self.policy.status_for(me, peer, self.gate.failsafe)
 
     def request(self, token: str) -> None:
         (self.environment.run / "start" / "request").write_text(f"{token}\n")
@@ -96,10 +108,10 @@ def test_a_primary_with_nothing_waits_for_its_copy_to_be_promoted(tmp_path: Path
         eventually(lambda: len(held.peers.asked) > 5)
         assert held.permit == ""
         assert held.gate.held
-        assert "s0-1 (server up)" in held.gate.waits_for
+        assert "s0-1 (server up)" in held.gate.hold_reason
         held.tales[OTHER] = promoted_tale()
         eventually(lambda: held.permit == "t1")
-        eventually(lambda: held.gate.waits_for == "")
+        eventually(lambda: held.gate.hold_reason == "")
     assert held.log.getvalue().count("the server waits") == 1, "what is waited for is told once"
 
 
@@ -120,7 +132,7 @@ def test_a_copy_that_loads_is_waited_for_also_while_its_agent_starts_again(tmp_p
         held.request("t1")
         time.sleep(1.5 * held.rules.absent_s)
         held.tales.clear()
-        time.sleep(1.5 * TOLD_S)
+        time.sleep(1.5 * STATUS_MAX_AGE_S)
         assert held.permit == ""
         held.tales[OTHER] = promoted_tale()
         eventually(lambda: held.permit == "t1")
@@ -141,18 +153,18 @@ def test_a_promise_is_kept_until_nobody_can_act_on_it(tmp_path: Path) -> None:
     held = Held(tmp_path, primary_tale(), {OTHER: replica_tale(primary_id=OTHER_ID)})
     with held.running():
         promised_at = time.monotonic()
-        held.gate.promise(primary_tale(), replica_tale())
+        held.status_for(primary_tale(), replica_tale())
         held.request("t1")
         eventually(lambda: not held.gate.held)
         assert held.permit == "", "it is told that it may start, and it doesn't yet"
         eventually(lambda: held.permit == "t1")
-        assert time.monotonic() - promised_at >= PROMISE_S
+        assert time.monotonic() - promised_at >= GUARANTEE_S
 
 
 def test_who_was_promoted_because_of_a_promise_is_found(tmp_path: Path) -> None:
     held = Held(tmp_path, primary_tale(), {OTHER: replica_tale(primary_id=OTHER_ID)})
     with held.running():
-        held.gate.promise(primary_tale(), replica_tale())
+        held.status_for(primary_tale(), replica_tale())
         held.request("t1")
         eventually(lambda: not held.gate.held)
         held.tales[OTHER] = promoted_tale()
@@ -161,11 +173,11 @@ def test_who_was_promoted_because_of_a_promise_is_found(tmp_path: Path) -> None:
 
 
 def test_nothing_is_promised_to_who_could_not_act_on_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("valkeyctl.agent.startup_gate.PROMISE_S", LONG_WAIT_S)
+    monkeypatch.setattr("valkeyctl.agent.startup_gate.GUARANTEE_S", LONG_WAIT_S)
     held = Held(tmp_path, primary_tale(), {OTHER: replica_tale(primary_id=OTHER_ID)})
     with held.running():
-        held.gate.promise(primary_tale(held=False), replica_tale())
-        held.gate.promise(primary_tale(), replica_tale(primary_id=OTHER_ID))
+        held.status_for(primary_tale(held=False), replica_tale())
+        held.status_for(primary_tale(), replica_tale(primary_id=OTHER_ID))
         held.request("t1")
         eventually(lambda: held.permit == "t1")
 
@@ -175,9 +187,9 @@ def test_the_end_of_the_server_is_told_to_its_copies_and_no_start_is_permitted_f
     with held.running():
         held.request("t1")
         eventually(lambda: held.permit == "t1")
-        held.gate.listen(held.watch.turn(Phase.SERVING))
+        held.gate.on_poll(held.watch.turn(Phase.SERVING))
         held.telling.tale = primary_tale()
-        held.gate.listen(held.watch.turn(Phase.DOWN))
+        held.gate.on_poll(held.watch.turn(Phase.DOWN))
         assert held.gate.held
         eventually(lambda: held.peers.asked == [{OTHER}])
         time.sleep(0.2)
@@ -187,13 +199,13 @@ def test_the_end_of_the_server_is_told_to_its_copies_and_no_start_is_permitted_f
 def test_a_start_is_not_judged_by_what_the_server_before_had_in_memory(tmp_path: Path) -> None:
     """Its container may be back before its end was noticed."""
     held = Held(tmp_path, promoted_tale())
-    held.gate.listen(held.watch.turn(Phase.SERVING))
+    held.gate.on_poll(held.watch.turn(Phase.SERVING))
     with held.running():
         held.request("t2")
         eventually(lambda: held.watch.pokes > 3)
         assert (held.permit, held.peers.asked) == ("", [])
         held.telling.tale, held.tales = primary_tale(), {OTHER: replica_tale()}
-        held.gate.listen(held.watch.turn(Phase.DOWN))
+        held.gate.on_poll(held.watch.turn(Phase.DOWN))
         eventually(lambda: len(held.peers.asked) > 3)
         assert held.permit == ""
         held.tales = {OTHER: promoted_tale()}
@@ -207,7 +219,7 @@ def test_down_is_no_end_before_the_server_was_seen(tmp_path: Path) -> None:
     with held.running():
         held.request("t1")
         eventually(lambda: held.permit == "t1")
-        held.gate.listen(held.watch.turn(Phase.DOWN))
+        held.gate.on_poll(held.watch.turn(Phase.DOWN))
         assert not held.gate.held
         assert held.permit == "t1"
 
@@ -218,8 +230,8 @@ def test_an_agent_that_comes_back_knows_what_was_permitted(tmp_path: Path) -> No
         held.request("t1")
         eventually(lambda: held.permit == "t1")
     assert not held.another().held
-    held.gate.listen(held.watch.turn(Phase.SERVING))
-    held.gate.listen(held.watch.turn(Phase.DOWN))
+    held.gate.on_poll(held.watch.turn(Phase.SERVING))
+    held.gate.on_poll(held.watch.turn(Phase.DOWN))
     assert held.another().held
 
 
@@ -259,10 +271,10 @@ def test_what_a_former_member_left_is_set_aside(tmp_path: Path) -> None:
         eventually(lambda: held.permit == "t1")
         folder = (held.environment.run / SET_ASIDE).read_text().strip()
         assert folder.startswith("set-aside-")
-        assert f"WARNING gate: the node table and the data of the former member go to {folder}" in held.log.getvalue()
-        held.gate.listen(held.watch.turn(Phase.SERVING))
+        assert f"WARNING gate: moving nodes.conf and the data files to {folder}" in held.log.getvalue()
+        held.gate.on_poll(held.watch.turn(Phase.SERVING))
         held.telling.tale = MemberStatus(AFAR, node_id=OTHER_ID)
-        held.gate.listen(held.watch.turn(Phase.DOWN))
+        held.gate.on_poll(held.watch.turn(Phase.DOWN))
         held.request("t2")
         eventually(lambda: held.permit == "t2")
         assert not (held.environment.run / SET_ASIDE).exists(), "the next start has its own disk"
@@ -273,8 +285,8 @@ def test_a_member_of_which_nobody_tells_waits_for_a_while_and_keeps_its_disk(tmp
     held.rules = Rules(former_s=0.5)
     with held.running():
         held.request("t1")
-        eventually(lambda: held.gate.waits_for)
-        assert "nobody has told yet that it is one of the cluster" in held.gate.waits_for
+        eventually(lambda: held.gate.hold_reason)
+        assert "no peer has confirmed yet" in held.gate.hold_reason
         eventually(lambda: held.permit == "t1")
     assert not (held.environment.run / SET_ASIDE).exists()
 
@@ -291,10 +303,10 @@ def test_a_member_that_is_known_starts_at_once(tmp_path: Path) -> None:
 def test_a_primary_promises_nothing_to_a_replica_that_does_not_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("valkeyctl.agent.startup_gate.PROMISE_S", LONG_WAIT_S)
+    monkeypatch.setattr("valkeyctl.agent.startup_gate.GUARANTEE_S", LONG_WAIT_S)
     held = Held(tmp_path, primary_tale(), {OTHER: replica_tale(primary_id=OTHER_ID)})
     with held.running():
-        held.gate.promise(primary_tale(), replica_tale(server=Server.DOWN, held=True))
+        held.status_for(primary_tale(), replica_tale(server=Server.DOWN, held=True))
         held.request("t1")
         eventually(lambda: held.permit == "t1")
 
@@ -306,7 +318,7 @@ def test_a_disk_that_tells_nothing_is_read_again_and_then_left_to_the_server(tmp
     with held.running():
         began = time.monotonic()
         held.request("t1")
-        eventually(lambda: str(fault) in held.gate.waits_for)
+        eventually(lambda: str(fault) in held.gate.hold_reason)
         eventually(lambda: held.permit == "t1")
         assert time.monotonic() - began >= held.rules.disk_s
     assert str(fault) in held.log.getvalue()
@@ -316,9 +328,9 @@ def test_a_disk_that_fails_for_a_moment_is_not_taken_for_one_that_tells_nothing(
     held = Held(tmp_path, OSError("input/output error"), {OTHER: replica_tale()})
     with held.running():
         held.request("t1")
-        eventually(lambda: held.gate.waits_for)
+        eventually(lambda: held.gate.hold_reason)
         held.telling.tale = primary_tale()
-        eventually(lambda: "s0-1 (server up) has a copy" in held.gate.waits_for)
+        eventually(lambda: "s0-1 (server up) has a copy" in held.gate.hold_reason)
         assert held.permit == ""
 
 
@@ -326,12 +338,12 @@ def test_a_promise_is_kept_by_the_agent_that_comes_back(tmp_path: Path) -> None:
     """It is noted before it is told: whoever heard it may be acting on it."""
     held = Held(tmp_path, primary_tale(), {OTHER: replica_tale(primary_id=OTHER_ID)})
     promised_at = time.monotonic()
-    assert held.gate.promise(primary_tale(), replica_tale()).held
+    assert held.status_for(primary_tale(), replica_tale()).held
     held.another()
     with held.running():
         held.request("t1")
         eventually(lambda: held.permit == "t1")
-        assert time.monotonic() - promised_at >= PROMISE_S
+        assert time.monotonic() - promised_at >= GUARANTEE_S
 
 
 def test_a_promise_to_one_who_does_not_say_which_node_it_is_counts(tmp_path: Path) -> None:
@@ -339,10 +351,10 @@ def test_a_promise_to_one_who_does_not_say_which_node_it_is_counts(tmp_path: Pat
     held = Held(tmp_path, primary_tale(), {OTHER: replica_tale(primary_id=OTHER_ID)})
     with held.running():
         promised_at = time.monotonic()
-        assert held.gate.promise(primary_tale(), MemberStatus(OTHER, server=Server.LOADING)).held
+        assert held.status_for(primary_tale(), MemberStatus(OTHER, server=Server.LOADING)).held
         held.request("t1")
         eventually(lambda: held.permit == "t1")
-        assert time.monotonic() - promised_at >= PROMISE_S
+        assert time.monotonic() - promised_at >= GUARANTEE_S
 
 
 def test_a_promise_that_is_over_before_it_is_told_is_not_told(tmp_path: Path) -> None:
@@ -351,15 +363,15 @@ def test_a_promise_that_is_over_before_it_is_told_is_not_told(tmp_path: Path) ->
     with held.running():
         held.request("t1")
         eventually(lambda: held.permit == "t1")
-        told = held.gate.promise(primary_tale(), replica_tale())
+        told = held.status_for(primary_tale(), replica_tale())
     assert (told.held, told.server) == (False, Server.LOADING)
 
 
 def test_what_can_not_be_noted_is_not_promised(tmp_path: Path) -> None:
     held = Held(tmp_path, primary_tale())
     (held.environment.run / ".promised.new").mkdir()
-    assert not held.gate.promise(primary_tale(), replica_tale()).held
-    assert "a promise can't be noted" in held.log.getvalue()
+    assert not held.status_for(primary_tale(), replica_tale()).held
+    assert "cannot record the failsafe guarantee" in held.log.getvalue()
 
 
 def test_a_verdict_that_took_too_long_is_not_acted_on(tmp_path: Path) -> None:
@@ -370,13 +382,13 @@ def test_a_verdict_that_took_too_long_is_not_acted_on(tmp_path: Path) -> None:
     def frozen(text: str) -> int:
         if "the server may start" in text and held.tales[OTHER].primary_id == OTHER_ID:
             held.tales[OTHER] = replica_tale()
-            time.sleep(TOLD_S + 0.1)
+            time.sleep(STATUS_MAX_AGE_S + 0.1)
         return write(text)
 
     held.log.write = frozen  # type: ignore[method-assign]
     with held.running():
         held.request("t1")
-        eventually(lambda: "has a copy" in held.gate.waits_for)
+        eventually(lambda: "has a copy" in held.gate.hold_reason)
         assert held.permit == ""
 
 
@@ -386,7 +398,7 @@ def test_a_newer_owner_that_the_own_disk_does_not_know_is_asked_too(tmp_path: Pa
     held = Held(tmp_path, primary_tale(), {OTHER: knows})
     with held.running():
         held.request("t1")
-        eventually(lambda: "s0-2 owns slots of it since a newer epoch" in held.gate.waits_for)
+        eventually(lambda: "s0-2 owns slots of it since a newer epoch" in held.gate.hold_reason)
         assert held.permit == ""
         held.tales[heir] = MemberStatus(heir, server=Server.UP, node_id="3" * 40, slots=SLOTS, config_epoch=5)
         eventually(lambda: held.permit == "t1")
@@ -409,13 +421,13 @@ def test_a_replica_that_can_not_load_its_data_starts_once_without(tmp_path: Path
     (held.environment.data / NODE_TABLE).write_text("its table")
     aside, table = held.environment.run / SET_ASIDE, held.environment.run / NODE_TABLE
     with held.running():
-        fail(held, ENOUGH)
+        fail(held, MAX_FAILED_STARTS)
         assert not aside.exists()
         fail(held, 1)
         assert aside.read_text().startswith("set-aside-")
         assert table.read_text() == "its table", "it is the same node"
-        assert f"it ended {ENOUGH} times before it served" in held.log.getvalue()
-        fail(held, ENOUGH + 1)
+        assert f"exited {MAX_FAILED_STARTS} times before serving" in held.log.getvalue()
+        fail(held, MAX_FAILED_STARTS + 1)
         assert not aside.exists(), "what it copied since isn't the reason"
         assert not table.exists()
 
@@ -425,19 +437,19 @@ def test_a_primary_is_not_told_of_a_copy_that_can_not_be_loaded(tmp_path: Path) 
     left = replica_tale(server=Server.DOWN, data=Data(Kind.SNAPSHOT, offset=9))
     held = Held(tmp_path, left, {})
     with held.running():
-        fail(held, ENOUGH)
-        assert held.gate.promise(left, primary_tale()).data == left.data
+        fail(held, MAX_FAILED_STARTS)
+        assert held.status_for(left, primary_tale()).data == left.data
         held.request("again")
-        eventually(lambda: held.gate.promise(left, primary_tale()).data == Data())
+        eventually(lambda: held.status_for(left, primary_tale()).data == Data())
 
 
 def test_a_server_that_served_could_load_its_data(tmp_path: Path) -> None:
     left = replica_tale(server=Server.DOWN, held=True, data=Data(Kind.LOG, written_at=1.0))
     held = Held(tmp_path, left, {ONE: primary_tale(server=Server.UP, held=False)})
     with held.running():
-        fail(held, ENOUGH)
-        held.gate.listen(held.watch.turn(Phase.SERVING))
-        held.gate.listen(held.watch.turn(Phase.DOWN))
+        fail(held, MAX_FAILED_STARTS)
+        held.gate.on_poll(held.watch.turn(Phase.SERVING))
+        held.gate.on_poll(held.watch.turn(Phase.DOWN))
         fail(held, 1)
     assert not (held.environment.run / SET_ASIDE).exists()
 
@@ -446,7 +458,7 @@ def test_refused_settings_say_nothing_of_the_data(tmp_path: Path) -> None:
     left = replica_tale(server=Server.DOWN, held=True, data=Data(Kind.LOG, written_at=1.0))
     held = Held(tmp_path, left, {ONE: primary_tale(server=Server.UP, held=False)})
     with held.running():
-        fail(held, 2 * ENOUGH, understood=False)
+        fail(held, 2 * MAX_FAILED_STARTS, understood=False)
     assert not (held.environment.run / SET_ASIDE).exists()
 
 
@@ -455,10 +467,10 @@ def test_a_primary_that_can_not_load_its_data_waits_for_any_copy(tmp_path: Path)
     held = Held(tmp_path, left, {OTHER: replica_tale(data=Data(Kind.LOG, written_at=1.0), synced=None)})
     (held.environment.data / NODE_TABLE).write_text(f"{ONE_ID} a:1@2 myself,master - 0 0 1 connected 0-16383\n")
     with held.running():
-        fail(held, ENOUGH)
+        fail(held, MAX_FAILED_STARTS)
         held.request("again")
-        eventually(lambda: "s0-1 (server up) has a copy" in held.gate.waits_for)
-        eventually(lambda: held.gate.promise(left, replica_tale()).data == Data())
+        eventually(lambda: "s0-1 (server up) has a copy" in held.gate.hold_reason)
+        eventually(lambda: held.status_for(left, replica_tale()).data == Data())
         held.tales[OTHER] = promoted_tale()
         eventually(lambda: held.permit == "again")
         assert (held.environment.run / SET_ASIDE).exists()
@@ -468,5 +480,5 @@ def test_a_primary_that_can_not_load_its_data_waits_for_any_copy(tmp_path: Path)
 def test_the_only_data_is_tried_again_and_again(tmp_path: Path) -> None:
     held = Held(tmp_path, primary_tale(data=Data(Kind.FULL_LOG, written_at=2.0), followers=()))
     with held.running():
-        fail(held, 2 * ENOUGH)
+        fail(held, 2 * MAX_FAILED_STARTS)
     assert not (held.environment.run / SET_ASIDE).exists()

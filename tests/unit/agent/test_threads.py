@@ -22,7 +22,7 @@ def test_a_part_that_fails_ends_the_process() -> None:
     threads.start("gate", 10.0, fails)
     eventually(threads.stopping.is_set)
     assert threads.failed
-    assert "ERROR agent: gate failed: KeyError: 'a fault' [at=test_threads.py:" in log.getvalue()
+    assert "ERROR agent: exiting: thread gate failed: KeyError: 'a fault' [at=test_threads.py:" in log.getvalue()
 
 
 def test_a_part_that_ends_by_itself_ends_the_process() -> None:
@@ -36,7 +36,7 @@ def test_an_end_that_was_asked_for_is_no_fault() -> None:
     threads = Threads(Log(to=io.StringIO()))
     threads.start("gate", 10.0, lambda _: threads.stopping.wait() and None)
     threads.stopping.set()
-    threads.end("gate", 10.0)
+    threads.join("gate", 10.0)
     assert not threads.failed
 
 
@@ -46,7 +46,7 @@ def test_who_does_not_end_is_not_waited_for() -> None:
     threads.start("leader", 10.0, lambda _: never.wait() and None)
     threads.stopping.set()
     began = time.monotonic()
-    threads.end("leader", 0.2)
+    threads.join("leader", 0.2)
     assert time.monotonic() - began < TIMEOUT_S
     never.set()
 
@@ -54,17 +54,17 @@ def test_who_does_not_end_is_not_waited_for() -> None:
 def test_who_never_began_is_not_waited_for() -> None:
     threads = Threads(Log(to=io.StringIO()))
     began = time.monotonic()
-    threads.end("leader", LONG_WAIT_S)
+    threads.join("leader", LONG_WAIT_S)
     assert time.monotonic() - began < TIMEOUT_S
 
 
 def test_who_gives_no_sign_of_life_is_named() -> None:
     threads = Threads(Log(to=io.StringIO()))
     threads.start("watch", 60.0, lambda _: threads.stopping.wait() and None)
-    assert threads.alive() == (True, "all parts go on")
+    assert threads.alive() == (True, "all threads are running")
     threads.start("leader", 0.1, lambda _: threads.stopping.wait() and None)
     eventually(lambda: not threads.alive()[0])
-    assert threads.alive() == (False, "no sign of life from: leader")
+    assert threads.alive() == (False, "no heartbeat from: leader")
     threads.beat("leader")
     assert threads.alive()[0]
     threads.stopping.set()

@@ -55,7 +55,7 @@ def account(fake: FakeApi) -> Any:
 def attending() -> Any:
     """An agent's `ReconcileReporter` whose collaborators are mocks."""
     runtime = Mock(environment=SimpleNamespace(namespace="valkey", instance="sessions", pod="sessions-s0-0"))
-    return ReconcileReporter(runtime, Mock(), Mock(), Mock(), None, Mock(), InstanceStatus("Ready"), _recorder=Mock())
+    return ReconcileReporter(Mock(runtime=runtime), Mock(), None, InstanceStatus("Ready"), _recorder=Mock())
 
 
 def test_up_warns_about_steps_that_discard_writes(account: Any) -> None:
@@ -90,17 +90,17 @@ def test_up_stores_the_pod_problems_of_a_failure_separately(account: Any) -> Non
 
 def test_the_agent_warns_about_a_takeover(attending: Any) -> None:
     attending.progress(Progress(TEXT, new=(CompletedStep("TAKE OVER"), CompletedStep(TEXT, step_type=TakeOver))))
-    attending.runtime.log.info.assert_called_once_with("leader", "TAKE OVER")
-    attending.runtime.log.warning.assert_called_once_with("leader", TEXT)
+    attending.context.runtime.log.info.assert_called_once_with("leader", "TAKE OVER")
+    attending.context.runtime.log.warning.assert_called_once_with("leader", TEXT)
 
 
 def test_the_agent_marks_only_its_own_failures(attending: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(attending, "_conditions", lambda found, _failure: found)
-    attending.before = InstanceStatus("Failed", failure="failure of up")
-    attending.tell(attending.before, "", "", begun=True)
-    assert not attending.before.failure_details.by_agent
-    attending.tell(attending.before, "", TEXT)
-    assert attending.before.failure_details.by_agent
+    attending.status = InstanceStatus("Failed", failure="failure of up")
+    attending.write_status(attending.status, "", "", in_progress=True)
+    assert not attending.status.failure_details.by_agent
+    attending.write_status(attending.status, "", TEXT)
+    assert attending.status.failure_details.by_agent
 
 
 @pytest.mark.parametrize("reason", [WaitReason.PRIMARY_UNDECIDED, WaitReason.OTHER])

@@ -1,18 +1,19 @@
-"""One reconcile of a cluster by an agent, with its status updates and Events.
+"""One reconcile by an agent: observe, plan and apply, with status updates and Events.
 
 An agent uses the same planner as `pulumi up`, with two restrictions: it never accepts data loss, and it only moves
-toward the state that `pulumi up` published. This module is slow to import, so it is loaded on demand.
+toward the state that `pulumi up` published. The flow is the same for all topologies; what differs is behind
+`Reconciler`. This module is slow to import, so it is loaded on demand.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from typing import Any, Protocol
 
 from valkeyctl.agent.peers import certificates
-from valkeyctl.agent.reconcile.outcome import End, ReconcileResult, why_not
-from valkeyctl.agent.runtime import Runtime
+from valkeyctl.agent.reconcile.leader import SOURCE, Outcome, ReconcileContext, ReconcileResult, State, skipped
 from valkeyctl.dataplane.client import Credentials, Dialer, DirectDialer
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.observe import observe
@@ -25,21 +26,18 @@ from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.slots import describe_layout, uncovered
 from valkeyctl.dataplane.steps import TakeOver
 from valkeyctl.dataplane.view import Condition, Phase, View
-from valkeyctl.kube.client import Api
 from valkeyctl.kube.desired_cluster_state import DeclaredState
 from valkeyctl.kube.discovery import NamedDirectory, with_blank
 from valkeyctl.kube.errors import KubeError
-from valkeyctl.kube.lock import Lease
 from valkeyctl.kube.pod_diagnosis import pod_conditions, trouble
 from valkeyctl.kube.pods import pod_facts
 from valkeyctl.kube.status import FailureDetails, InstanceStatus, Recorder, read_status, write_seen
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Cancellation, status updates and Events, shared by all topologies.
+# Cancellation, status updates and Events.
 
-LOOK_AGAIN_S = 2.0
+DESIRED_STATE_CHECK_S = 2.0
 """Seconds between checks that the desired state is unchanged. It disappears when the instance is destroyed."""
-SOURCE = "leader"
 
 
 @dataclass
@@ -48,113 +46,113 @@ class ReconcileReporter:
 
     Attributes:
         state: The desired state at the start of the reconcile.
-        declared: Reads the current desired state.
-        before: The instance's status as it was last read or written.
-        done: The descriptions of the completed steps.
+        status: The instance's status as it was last read or written.
+        completed: The descriptions of the completed steps.
     """
 
-    runtime: Runtime
-    api: Api
-    lease: Lease
+    context: ReconcileContext[Any]
     directory: NamedDirectory
     state: object
-    declared: Callable[[], object]
-    before: InstanceStatus
-    done: tuple[str, ...] = ()
+    status: InstanceStatus
+    completed: tuple[str, ...] = ()
     _recorder: Recorder | None = None
-    _looked_at: float = field(default_factory=time.monotonic)
+    _checked_at: float = field(default_factory=time.monotonic)
 
-    def places(self) -> Mapping[Member, Endpoint]:
+    def endpoints(self) -> Mapping[Member, Endpoint]:
         """Return the members' current endpoints, and pass their addresses to the peer API client.
 
         While the agent reconciles, this is its only source of addresses from the API server, and its startup gate may
         be waiting for a peer whose address has just changed.
         """
         endpoints = self.directory()
-        self.runtime.peers.learn({member: endpoint.address for member, endpoint in endpoints.items()})
+        self.context.runtime.peers.learn({member: endpoint.address for member, endpoint in endpoints.items()})
         return endpoints
 
     @property
-    def withheld(self) -> str:
+    def hidden_members_note(self) -> str:
         """Return a message about members that an interrupted scale-in has hidden from this agent, or ""."""
         names = ", ".join(map(str, self.directory.withheld))
-        return f"{names} may be well: a `pulumi up` was to take them out, and didn't get there." if names else ""
+        return f"{names} may be healthy: an unfinished scale-in revoked the agents' access to them." if names else ""
 
-    def may_go_on(self) -> None:
+    def check_canceled(self) -> None:
         """Raise if the reconcile must stop: on shutdown, a lost or requested Lease, or a changed desired state."""
-        self.runtime.beat(SOURCE)
-        if self.runtime.stopping.is_set():
-            raise Interrupted("the agent is asked to end")
-        self.lease.check()
-        if time.monotonic() - self._looked_at >= LOOK_AGAIN_S:
-            current = self.declared()
-            self._looked_at = time.monotonic()
+        self.context.runtime.beat(SOURCE)
+        if self.context.runtime.stopping.is_set():
+            raise Interrupted("the agent is shutting down")
+        self.context.lease.check()
+        if time.monotonic() - self._checked_at >= DESIRED_STATE_CHECK_S:
+            current = self.context.read_desired_state()
+            self._checked_at = time.monotonic()
             if current != self.state:
-                raise Interrupted("it is not declared like this any more")
-            self.lease.check()
+                raise Interrupted("the desired state has changed")
+            self.context.lease.check()
 
-    def progress(self, now: Progress) -> None:
+    def progress(self, progress: Progress) -> None:
         """Log the newly completed steps and record them as Events."""
-        self.done = now.done
-        for step in now.new:
-            (self.runtime.log.warning if step.step_type is TakeOver else self.runtime.log.info)(SOURCE, step.message)
+        self.completed = progress.done
+        log = self.context.runtime.log
+        for step in progress.new:
+            (log.warning if step.step_type is TakeOver else log.info)(SOURCE, step.message)
             self._events().step(step.message, step.shards)
 
-    def tell(self, seen: InstanceStatus, why_not: str, failure: str, *, begun: bool = False) -> None:
+    def write_status(
+        self, observed: InstanceStatus, not_ready_reason: str, failure: str, *, in_progress: bool = False
+    ) -> None:
         """Write the instance's status, and an Event if the phase or failure changed or steps were completed.
 
         A failure to write the status is logged and does not stop the reconcile.
 
         Args:
-            seen: The previous status, updated with the observed state.
-            why_not: Why the instance is not Ready.
+            observed: The previous status, updated with the observed state.
+            not_ready_reason: Why the instance is not Ready.
             failure: Why the reconcile failed, or "".
-            begun: Whether the reconcile has only started. The previous failure is then kept until the outcome is known.
+            in_progress: Whether the reconcile has only started. The previous failure is then kept.
         """
-        failure = self.before.failure if begun else failure
-        failure_of = self.before.failure_of if begun else self._observer
+        failure = self.status.failure if in_progress else failure
+        failure_of = self.status.failure_of if in_progress else self._observer
         status = replace(
-            seen,
-            conditions=self._conditions(tuple(seen.conditions), failure),
-            done=self.done or self.before.done,
+            observed,
+            conditions=self._conditions(tuple(observed.conditions), failure),
+            done=self.completed or self.status.done,
             failure=failure,
             failure_of=failure_of if failure else "",
-            failure_details=self.before.failure_details if begun else FailureDetails(by_agent=True),
+            failure_details=self.status.failure_details if in_progress else FailureDetails(by_agent=True),
             observed_at="",
             observer=self._observer,
         )
-        changed = (status.phase, status.failure) != (self.before.phase, self.before.failure)
-        env = self.runtime.environment
+        changed = (status.phase, status.failure) != (self.status.phase, self.status.failure)
+        env = self.context.runtime.environment
         try:
-            write_seen(self.api, env.namespace, env.instance, status)
+            write_seen(self.context.api, env.namespace, env.instance, status)
         except KubeError as error:
-            self.runtime.log.warning(SOURCE, f"the status could not be written: {error}")
-        if changed or self.done:
-            bad = status.phase != Phase.READY
-            text = failure or (why_not if bad else self._summary())
-            self._events().phase(status.phase, f"{self._observer}: {text}", bad=bad)
-        self.before = status
+            self.context.runtime.log.warning(SOURCE, f"cannot write the instance's status: {error.problem}")
+        if changed or self.completed:
+            not_ready = status.phase != Phase.READY
+            text = failure or (not_ready_reason if not_ready else self._summary())
+            self._events().phase(status.phase, f"{self._observer}: {text}", bad=not_ready)
+        self.status = status
 
     def log(self, text: str) -> None:
         """Log an informational line."""
-        self.runtime.log.info(SOURCE, text)
+        self.context.runtime.log.info(SOURCE, text)
 
     @property
     def _observer(self) -> str:
-        return f"agent {self.runtime.environment.pod}"
+        return f"agent {self.context.runtime.environment.pod}"
 
     def _summary(self) -> str:
-        return f"all is as declared again ({so_many(len(self.done), 'step')})" if self.done else "all is as declared"
+        steps = so_many(len(self.completed), "step")
+        return f"the instance matches the spec again ({steps})" if self.completed else "the instance matches the spec"
 
-    def _conditions(self, found: tuple[Condition, ...], failure: str) -> tuple[Condition, ...]:
-        """Return the Valkey conditions `found` plus the Pod conditions, and log Pod problems after a failure."""
+    def _conditions(self, conditions: tuple[Condition, ...], failure: str) -> tuple[Condition, ...]:
+        """Return the Valkey conditions `conditions` plus the Pod conditions, and log Pod problems after a failure."""
         try:
-            facts = pod_facts(self.directory, self.directory.members)
+            pods = pod_facts(self.directory, self.directory.members)
         except KubeError:
-            return found
-        if failure and (lines := trouble(facts)):
-            self.log(f"Pods: {'; '.join(lines[:5])}")
-        return (*found, *pod_conditions(facts))
+            return conditions
+        if failure and (lines := trouble(pods)):
+            self.log(f"Pod problems: {'; '.join(lines[:5])}")
+        return (*conditions, *pod_conditions(pods))
 
     def _events(self) -> Recorder:
         if self._recorder is None:
@@ -162,114 +160,151 @@ class ReconcileReporter:
                 workloads = self.directory.workloads()
             except KubeError:
                 workloads = []
-            env = self.runtime.environment
-            self._recorder = Recorder(self.api, env.namespace, env.instance, workloads, create_only=True)
+            env = self.context.runtime.environment
+            self._recorder = Recorder(self.context.api, env.namespace, env.instance, workloads, create_only=True)
         return self._recorder
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The reconcile of a cluster.
+# The flow of a reconcile.
 
-TURN_S = 90.0
-"""Seconds after which a reconcile reports failure and is retried later. A `CLUSTER FORGET` ban lasts a minute."""
+
+class Reconciler(Protocol):
+    """The topology-specific part of one reconcile. It keeps the latest observed state."""
+
+    def find_problems(self) -> Sequence[str] | None:
+        """Observe the instance, and return one line per planned step or problem. None if it matches the spec."""
+        ...
+
+    def reconcile(self) -> None:
+        """Apply steps until the instance matches the spec. Raises Interrupted, KubeError or another ValkeyctlError."""
+        ...
+
+    def on_failure(self, error: ValkeyctlError) -> None:
+        """Handle an error of `reconcile`, and keep the state that was observed last."""
+        ...
+
+    def status(self, *, failed: bool) -> tuple[InstanceStatus, str]:
+        """Return the instance's status updated with the observed state, and why the instance is not Ready."""
+        ...
 
 
 def heal(
-    runtime: Runtime,
-    api: Api,
-    lease: Lease,
-    *,
-    declared: Callable[[], DeclaredState | None],
-    missing_since: Mapping[Member, float],
-    dialer: Dialer | None = None,
+    context: ReconcileContext[State], create: Callable[[State, ReconcileReporter, Dialer], Reconciler | Outcome]
 ) -> ReconcileResult:
-    """Reconcile the cluster and report the result. The caller must hold `lease`.
+    """Reconcile the instance and report the result, while the Lease is held.
 
-    Args:
-        declared: Reads the current desired state.
-        missing_since: The monotonic time since which each member has been unreachable (see `converge`).
-        dialer: Connects to the servers. None connects directly, with the local server's password.
+    `create` returns the topology's reconciler for the desired state, or the reason to skip the reconcile.
 
     Raises:
         Interrupted: The reconcile was canceled.
         KubeError: The API server failed before the reconcile could begin.
     """
-    env = runtime.environment
+    env = context.runtime.environment
     # `pulumi up` may have changed the desired state before this agent acquired the Lease.
-    state, before = declared(), read_status(api, env.namespace, env.instance)
-    if state is None or (before is not None and before.destroying):
-        return ReconcileResult(End.NOT_DECLARED, "" if state is None else "the instance is being destroyed")
-    if not state.may_heal:
-        return ReconcileResult(why_not(state))
-    formed = state.spec.formed or bool(before and before.formed)
-    # No operator has previewed an agent's plan, so an agent only finishes slot migrations that have already begun.
-    spec = replace(state.spec, formed=formed, may_move=False)
-    server_dialer = dialer or DirectDialer(Credentials(None, runtime.password().decode(), certificates(env)))
-    directory = NamedDirectory(api, env.namespace, env.instance, spec.members, state.port, partly=True)
-    reporter = ReconcileReporter(runtime, api, lease, directory, state, declared, before or InstanceStatus(""))
-    return _Work(reporter, spec, server_dialer).heal(missing_since)
+    state = context.read_desired_state()
+    status = read_status(context.api, env.namespace, env.instance) or InstanceStatus("")
+    if state is not None and status.destroying:
+        return ReconcileResult(Outcome.DESTROYING)
+    if state is None or not state.may_heal:
+        return skipped(state)
+    directory = NamedDirectory(context.api, env.namespace, env.instance, state.members, state.port, partly=True)
+    reporter = ReconcileReporter(context, directory, state, status)
+    dialer = DirectDialer(Credentials(None, context.runtime.password().decode(), certificates(env)))
+    reconciler = create(state, reporter, dialer)
+    return ReconcileResult(reconciler) if isinstance(reconciler, Outcome) else _run(reconciler, reporter)
 
 
-@dataclass
-class _Work:
-    """One reconcile under the Lease. `_spec` is the desired state, completed from the instance's status."""
+def _run(reconciler: Reconciler, reporter: ReconcileReporter) -> ReconcileResult:
+    def write_status(failure: str = "", *, in_progress: bool = False) -> None:
+        reporter.write_status(*reconciler.status(failed=bool(failure)), failure, in_progress=in_progress)
 
-    _attending: ReconcileReporter
-    _spec: Spec
-    _dialer: Dialer
+    problems = reconciler.find_problems()
+    if problems is None:
+        if reporter.status.phase != Phase.READY:
+            write_status()
+        return ReconcileResult(Outcome.UNCHANGED)
+    reporter.log(f"reconciling: {'; '.join(problems[:5])}")
+    write_status(in_progress=True)
+    try:
+        reconciler.reconcile()
+    except Interrupted:
+        raise
+    except KubeError as error:
+        return ReconcileResult(Outcome.INTERRUPTED, error.problem)
+    except ValkeyctlError as error:
+        failure = f"{error.problem.rstrip('.')}. {error.remedy} {reporter.hidden_members_note}".rstrip()
+        reconciler.on_failure(error)
+        write_status(failure)
+        return ReconcileResult(Outcome.FAILED, failure)
+    write_status()
+    return ReconcileResult(Outcome.HEALED)
 
-    def heal(self, missing_since: Mapping[Member, float]) -> ReconcileResult:
-        reporter = self._attending
-        view = observe(self._spec, reporter.places(), self._dialer)
-        next_plan = self._decide(self._spec, view)
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The reconciler of a cluster. That of a replication group is in `replication`.
+
+CLUSTER_TIMEOUT_S = 90.0
+"""Seconds after which a reconcile reports failure and is retried later. A `CLUSTER FORGET` ban lasts a minute."""
+
+
+class ClusterReconciler:
+    """The `Reconciler` of a cluster."""
+
+    _view: View
+
+    def __init__(self, state: DeclaredState, reporter: ReconcileReporter, dialer: Dialer) -> None:
+        self._reporter, self._dialer = reporter, dialer
+        # No operator has previewed an agent's plan, so an agent only finishes slot migrations that have already begun.
+        self._spec = replace(state.spec, formed=state.spec.formed or reporter.status.formed, may_move=False)
+
+    def find_problems(self) -> Sequence[str] | None:
+        """Observe the nodes and describe the next pass. See `Reconciler`."""
+        self._view = observe(self._spec, self._reporter.endpoints(), self._dialer)
+        next_plan = self._plan(self._spec, self._view)
         if isinstance(next_plan, Done):
-            if reporter.before.phase != Phase.READY:
-                self._tell(view, "")
-            return ReconcileResult(End.RIGHT)
-        lines = next_plan.describe() if not isinstance(next_plan, Blocked) else (next_plan.reason,)
-        reporter.log(f"to heal: {'; '.join(lines[:5])}")
-        self._tell(view, "", begun=True)
-        try:
-            view = converge(
-                self._spec,
-                reporter.places,
-                self._dialer,
-                deadline_s=TURN_S,
-                progress=reporter.progress,
-                may_go_on=reporter.may_go_on,
-                missing_since=missing_since,
-                decide=self._decide,
-            )
-        except Interrupted:
-            raise
-        except KubeError as error:
-            return ReconcileResult(End.STOPPED, str(error))
-        except ValkeyctlError as error:
-            last_view = getattr(error, "view", None)
-            failure = f"{error.problem.rstrip('.')}. {error.remedy} {reporter.withheld}".rstrip()
-            self._tell(last_view if isinstance(last_view, View) else view, failure)
-            return ReconcileResult(End.NOT_HEALED, str(error))
-        self._tell(view, "")
-        return ReconcileResult(End.HEALED)
+            return None
+        return (next_plan.reason,) if isinstance(next_plan, Blocked) else next_plan.describe()
 
-    def _decide(self, spec: Spec, view: View) -> Plan:
-        directory = self._attending.directory
+    def reconcile(self) -> None:
+        """Run the cluster's reconcile loop. See `Reconciler`."""
+        reporter = self._reporter
+        self._view = converge(
+            self._spec,
+            reporter.endpoints,
+            self._dialer,
+            deadline_s=CLUSTER_TIMEOUT_S,
+            progress=reporter.progress,
+            may_go_on=reporter.check_canceled,
+            missing_since=reporter.context.missing_since,
+            decide=self._plan,
+        )
+
+    def on_failure(self, error: ValkeyctlError) -> None:
+        """Keep the state that the error carries, if any."""
+        if isinstance(view := getattr(error, "view", None), View):
+            self._view = view
+
+    def status(self, *, failed: bool) -> tuple[InstanceStatus, str]:
+        """Return the status as observed, which does not depend on `failed`. See `Reconciler`."""
+        del failed
+        observed, previous = report(self._spec, self._view), self._reporter.status
+        # Only `pulumi up` sees the slots of a departing shard. Previews need them, so keep the last complete layout.
+        complete = not uncovered(observed.layout)
+        status = replace(
+            previous,
+            phase=str(observed.phase),
+            conditions=observed.conditions,
+            layout=describe_layout(observed.layout) if complete else previous.layout,
+            primaries=dict(observed.primaries),
+            server_version=observed.server_version or previous.server_version,
+            formed=self._spec.formed or observed.phase is Phase.READY,
+        )
+        return status, observed.condition("Ready").message
+
+    def _plan(self, spec: Spec, view: View) -> Plan:
+        directory = self._reporter.directory
         if directory.withheld:
             # Members that this agent cannot see may be alive and hold data, so never take over from them.
             return plan(replace(spec, takeover_after_s=None), view)
         return plan(spec, with_blank(spec, view, directory))
-
-    def _tell(self, view: View, failure: str, *, begun: bool = False) -> None:
-        observed, before = report(self._spec, view), self._attending.before
-        # Only `pulumi up` sees the slots of a departing shard. Previews need them, so keep the last complete layout.
-        complete = not uncovered(observed.layout)
-        status = replace(
-            before,
-            phase=str(observed.phase),
-            conditions=observed.conditions,
-            layout=describe_layout(observed.layout) if complete else before.layout,
-            primaries=dict(observed.primaries),
-            server_version=observed.server_version or before.server_version,
-            formed=self._spec.formed or observed.phase is Phase.READY,
-        )
-        self._attending.tell(status, observed.condition("Ready").message, failure, begun=begun)

@@ -1,28 +1,28 @@
-"""The health check that triggers a reconcile. Pure.
+"""The health checks that trigger a reconcile. Pure.
 
-The check uses only the local server's state, so an idle agent sends no requests. A failed check is only a trigger: the
+A check uses only the local server's state, so an idle agent sends no requests. A failed check is only a trigger: the
 reconcile observes all members before it acts.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import dataclass
 
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.monitor import ServerState
+from valkeyctl.agent.monitor import DatasetState, ServerState, of_dataset
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.slots import SlotSet, union
 from valkeyctl.dataplane.view import NodeView, Peer, Role
 
-OFF_S = 1.0
+DEBOUNCE_S = 1.0
 """Seconds for which a problem must persist before a reconcile. The servers resolve transient problems sooner."""
-TURN_S = 0.5
+STAGGER_S = 0.5
 """Seconds of delay per rank, so that the agents do not all contact the API server at once."""
-LATEST_TURN, ORDINAL_APART = 10, 4
+MAX_RANK, RANKS_PER_ORDINAL = 10, 4
 """The maximum rank, and the rank step per ordinal, for a member that knows no peers, as after losing its disk."""
-SHORTEST_S, LONGEST_S = 5.0, 60.0
+MIN_BACKOFF_S, MAX_BACKOFF_S = 5.0, 60.0
 """The bounds of the retry backoff in seconds. It doubles with each attempt, and resets when the problems change."""
 
 
@@ -31,24 +31,28 @@ class HealthResult:
     """The result of a health check.
 
     Attributes:
-        troubles: One line per problem. The text stays the same while the problem persists.
+        problems: One line per problem. The text stays the same while the problem persists.
         alive: The members that appear to be alive, including this one.
         role: The local server's role, or None if the server's state is unknown. The other fields are then empty.
     """
 
-    troubles: tuple[str, ...] = ()
+    problems: tuple[str, ...] = ()
     alive: frozenset[Member] = frozenset()
     role: Role | None = None
 
     def rank(self, member: Member) -> int:
         """Return the number of live members that sort before `member`, or a rank from its name if it knows no peer."""
         if not self.alive - {member}:
-            return min(LATEST_TURN, member.shard + ORDINAL_APART * member.ordinal)
+            return min(MAX_RANK, member.shard + RANKS_PER_ORDINAL * member.ordinal)
         return sum(1 for other in self.alive if other < member)
 
 
-def judge(environment: Environment, state: ServerState, declared: Collection[Member] = ()) -> HealthResult:
-    """Check the latest poll of the local server. `declared` lists the instance's members; empty if not known yet."""
+# ----------------------------------------------------------------------------------------------------------------------
+# The check of a cluster.
+
+
+def check_cluster(environment: Environment, state: ServerState, desired: Collection[Member] = ()) -> HealthResult:
+    """Check the latest poll of the local node. `desired` lists the members in the spec; empty if not known yet."""
     if not state.serving:
         return HealthResult()
     endpoint = Endpoint(
@@ -66,77 +70,158 @@ def judge(environment: Environment, state: ServerState, declared: Collection[Mem
     alive = {environment.member}
     for peer in node.peers.values():
         member = environment.member_named(peer.host)
-        if member is not None and is_alive(peer):
+        if member is not None and _is_alive(peer):
             alive.add(member)
-    return HealthResult(tuple(find_troubles(node, environment.member_named, declared)), frozenset(alive), node.role)
+    return HealthResult(tuple(cluster_problems(node, environment.member_named, desired)), frozenset(alive), node.role)
 
 
-def is_alive(peer: Peer) -> bool:
+def _is_alive(peer: Peer) -> bool:
     """Return whether the local server is connected to the peer and flags it as neither failing nor in handshake."""
     return peer.linked and not (peer.failed or peer.suspect or peer.handshake)
 
 
-def find_troubles(me: NodeView, named: Callable[[str], Member | None], declared: Collection[Member]) -> Iterator[str]:
-    """Yield one line per problem in a node's view of the cluster. `named` maps a host name to its member."""
+def cluster_problems(
+    me: NodeView, member_named: Callable[[str], Member | None], desired: Collection[Member]
+) -> Iterator[str]:
+    """Yield one line per problem in a node's view of the cluster. `member_named` maps a host name to its member."""
     if not me.state_ok:
-        yield "the cluster's state is not ok"
+        yield "cluster_state is not ok"
     missing = SlotSet.all() - union((me.slots, *(peer.slots for peer in me.peers.values())))
     if missing:
         yield f"slots {missing} have no owner"
     if me.migrating or me.importing:
-        yield f"slots {', '.join(map(str, sorted({*me.migrating, *me.importing})))} are open"
-    members = {peer.node_id: named(peer.host) for peer in me.peers.values()}
+        yield f"slots {', '.join(map(str, sorted({*me.migrating, *me.importing})))} are migrating or importing"
+    member_by_id = {peer.node_id: member_named(peer.host) for peer in me.peers.values()}
     for peer in sorted(me.peers.values(), key=lambda peer: (peer.host, peer.node_id)):
-        yield from _peer_problems(peer, members[peer.node_id])
-    members[me.node_id] = me.member
-    yield from _membership_problems([member for member in members.values() if member is not None], declared)
-    yield from _role_problems(me, members)
+        yield from _peer_problems(peer, member_by_id[peer.node_id])
+    member_by_id[me.node_id] = me.member
+    yield from _membership_problems([member for member in member_by_id.values() if member is not None], desired)
+    yield from _role_problems(me, member_by_id)
 
 
 def _peer_problems(peer: Peer, member: Member | None) -> Iterator[str]:
     name = str(member or peer.host or f"node {peer.node_id[:8]}")
     if peer.handshake:
-        yield "an introduction is under way"
+        yield "a CLUSTER MEET handshake is in progress"
     elif member is None:
-        yield f"{name} is nobody of this instance"
+        yield f"{name} is not a member of the instance"
     elif peer.failed:
         yield f"{name} has failed"
     elif peer.suspect or not peer.linked or not peer.address:
-        yield f"{name} does not answer"
+        yield f"{name} is unreachable"
 
 
-def _membership_problems(known: Collection[Member], declared: Collection[Member]) -> Iterator[str]:
+def _membership_problems(known: Collection[Member], desired: Collection[Member]) -> Iterator[str]:
     for member in sorted(set(known)):
         if sum(1 for other in known if other == member) > 1:
-            yield f"{member} is known as two nodes"
-        if declared and member not in declared:
-            yield f"{member} is not declared"
-    for member in sorted(set(declared) - set(known)):
-        yield f"{member} is not known"
+            yield f"{member} has two node IDs"
+        if desired and member not in desired:
+            yield f"{member} is not in the spec"
+    for member in sorted(set(desired) - set(known)):
+        yield f"{member} is missing from CLUSTER NODES"
 
 
-def _role_problems(me: NodeView, members: dict[str, Member | None]) -> Iterator[str]:
+def _role_problems(me: NodeView, member_by_id: dict[str, Member | None]) -> Iterator[str]:
     if me.role is Role.REPLICA and (me.link is None or not me.link.up or me.link.syncing):
-        yield "its link to its primary is not up"
+        yield "the replication link is down"
     nodes = [(me.node_id, me.role, me.primary_id, me.slots)]
     nodes += [(p.node_id, p.role, p.primary_id, p.slots) for p in me.peers.values() if not p.handshake]
     owners: dict[int, Member] = {}
     for node_id, role, _, slots in nodes:
-        member = members[node_id]
+        member = member_by_id[node_id]
         if member is None or role is not Role.PRIMARY or not slots:
             continue
         if member.shard in owners:
             yield f"{min(owners[member.shard], member)} and {max(owners[member.shard], member)} both own slots"
         owners[member.shard] = member
     for node_id, role, primary_id, slots in nodes:
-        member = members[node_id]
+        member = member_by_id[node_id]
         if member is None or slots:
             continue
-        upstream = members.get(primary_id)
+        upstream = member_by_id.get(primary_id)
         if role is Role.REPLICA and (upstream is None or upstream.shard != member.shard):
             yield f"{member} replicates {upstream or 'an unknown node'}"
         if role is Role.PRIMARY and member.shard in owners:
-            yield f"{member} is a primary beside {owners[member.shard]}"
+            yield f"{member} is a second primary in the shard of {owners[member.shard]}"
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The check of a replication group.
+
+
+def check_replication(
+    environment: Environment,
+    state: ServerState,
+    desired: Collection[Member],
+    *,
+    member_at: Callable[[str], Member | None],
+    primary: Member | None,
+    other_problems: Iterable[str] = (),
+) -> HealthResult:
+    """Check the latest poll of a replication group's local server.
+
+    Args:
+        desired: The members in the spec; empty if not known yet.
+        member_at: Maps a host name or IP address to its member.
+        primary: The primary according to the failover mode, or None if unknown.
+        other_problems: Problems that other parts of the agent have found.
+    """
+    live = of_dataset(state)
+    if live is None:
+        return HealthResult()
+    me = environment.member
+    role = Role.PRIMARY if live.is_primary else Role.REPLICA
+    if role is Role.PRIMARY:
+        listed = _listed_replicas(live, member_at)
+        alive = {me, *(member for member, online in listed.items() if online)}
+        problems = list(_primary_problems(me, listed, desired, primary))
+    else:
+        upstream = None if live.upstream is None else member_at(live.upstream.host)
+        # A replica cannot see the other replicas. They count as alive, so the agents are ranked by ordinal.
+        gone = {upstream} if not live.linked else set[Member | None]()
+        alive = {me, *(member for member in desired if member not in gone)}
+        problems = list(_replica_problems(live, upstream, desired, primary))
+    if live.announces != environment.host:
+        problems.append("replica-announce-ip is not this Pod's DNS name")
+    return HealthResult((*problems, *other_problems), frozenset(alive), role)
+
+
+def _listed_replicas(live: DatasetState, member_at: Callable[[str], Member | None]) -> dict[Member, bool]:
+    """Return the members that replicate this primary, and whether each is online."""
+    listed = live.view(Endpoint(Member(0, 0), "", "", "")).replicas
+    named = [(member_at(replica.at.host), replica.online) for replica in listed]
+    return {member: online for member, online in named if member is not None}
+
+
+def _primary_problems(
+    me: Member, listed: dict[Member, bool], desired: Collection[Member], primary: Member | None
+) -> Iterator[str]:
+    if primary is not None and primary != me:
+        yield f"this server is a primary, but {primary} is the elected primary"
+    for member in sorted(set(desired) - {me}):
+        if member not in listed:
+            yield f"{member} does not replicate from this primary"
+        elif not listed[member]:
+            yield f"{member} is not yet in sync"
+    for member in sorted(set(listed) - set(desired)) if desired else ():
+        yield f"{member} is not in the spec"
+
+
+def _replica_problems(
+    live: DatasetState, upstream: Member | None, desired: Collection[Member], primary: Member | None
+) -> Iterator[str]:
+    if upstream is None:
+        yield "this replica's primary is not a member of the instance"
+    elif primary is not None and upstream != primary:
+        yield f"this server replicates from {upstream}, but {primary} is the primary"
+    elif desired and upstream not in desired:
+        yield f"this server replicates from {upstream}, which is not in the spec"
+    if not live.linked:
+        yield "the replication link is down"
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The schedule of reconciles.
 
 
 @dataclass
@@ -146,38 +231,40 @@ class HealthDebouncer:
     If a reported problem resolves by itself, one more reconcile runs to update the instance's status.
     """
 
-    _troubles: tuple[str, ...] = ()
-    _next: float = float("inf")
-    _pause_s: float = SHORTEST_S
-    _tried: float = float("-inf")
-    fresh: bool = field(default=True)
+    _problems: tuple[str, ...] = ()
+    _due_at: float = float("inf")
+    _backoff_s: float = MIN_BACKOFF_S
+    _attempted_at: float = float("-inf")
+    first_attempt: bool = True
     """Whether no reconcile was attempted since the problems last changed."""
-    _owes: bool = False
+    _report_pending: bool = False
 
-    def due(self, judgement: HealthResult, member: Member, now: float) -> bool:
+    def is_due(self, health: HealthResult, member: Member, now: float) -> bool:
         """Return whether to reconcile now. Call it with every health check; `now` is the monotonic time.
 
         A check without a reply from the local server leaves the known problems unchanged.
         """
-        if judgement.role is None:
-            return self._owes and now >= self._next
-        if judgement.troubles != self._troubles:
-            had_none, self._troubles = not self._troubles, judgement.troubles
-            self._pause_s, self.fresh = SHORTEST_S, True
-            due_at = now + OFF_S + TURN_S * judgement.rank(member)
+        if health.role is None:
+            return self._report_pending and now >= self._due_at
+        if health.problems != self._problems:
+            had_none, self._problems = not self._problems, health.problems
+            self._backoff_s, self.first_attempt = MIN_BACKOFF_S, True
+            due_at = now + DEBOUNCE_S + STAGGER_S * health.rank(member)
             # Problems that keep changing, as during another agent's reconcile, must not postpone this one forever.
-            self._next = (
-                due_at if had_none or not self._troubles else min(self._next, max(due_at, self._tried + SHORTEST_S / 2))
+            self._due_at = (
+                due_at
+                if had_none or not self._problems
+                else min(self._due_at, max(due_at, self._attempted_at + MIN_BACKOFF_S / 2))
             )
-        return bool(self._troubles or self._owes) and now >= self._next
+        return bool(self._problems or self._report_pending) and now >= self._due_at
 
-    def tried(self, now: float, *, well: bool) -> None:
-        """Record an attempt and back off. `well` is whether the attempt left nothing to fix or report."""
-        self._owes = not well
-        self._tried, self._next, self.fresh = now, now + self._pause_s, False
-        self._pause_s = min(LONGEST_S, 2 * self._pause_s)
+    def record_attempt(self, now: float, *, settled: bool) -> None:
+        """Record an attempt and back off. `settled` is whether the attempt left nothing to fix or report."""
+        self._report_pending = not settled
+        self._attempted_at, self._due_at, self.first_attempt = now, now + self._backoff_s, False
+        self._backoff_s = min(MAX_BACKOFF_S, 2 * self._backoff_s)
 
     def postpone(self, now: float, seconds: float) -> None:
         """Retry after `seconds`, because another process is reconciling."""
-        self._owes = True
-        self._next = now + seconds
+        self._report_pending = True
+        self._due_at = now + seconds

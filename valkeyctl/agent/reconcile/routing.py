@@ -8,6 +8,7 @@ from contextlib import suppress
 
 from valkeyctl.agent.client import Link, MalformedReply
 from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.failover.base import FailoverMode, ManualMode
 from valkeyctl.agent.monitor import DatasetState, in_sync, of_dataset
 from valkeyctl.agent.peers import Peers
 from valkeyctl.agent.replication.desired_state import DesiredStateCache
@@ -22,6 +23,8 @@ from valkeyctl.kube.errors import ApiConflict, ApiForbidden, ApiNotFound
 from valkeyctl.kube.labels import ROLE_LABEL, primary_service_name
 from valkeyctl.kube.status import write_empty
 
+SOURCE = "routing"
+
 # ----------------------------------------------------------------------------------------------------------------------
 # Disconnection of clients after a demotion.
 #
@@ -30,9 +33,9 @@ from valkeyctl.kube.status import write_empty
 
 DISCONNECT_RETRY_S = 2.0
 """Seconds between rounds. Endpoint changes take about a second to propagate, so some clients reconnect here."""
-LOOK_S = 0.3
-ROUNDS = 2
-KINDS = ("normal", "pubsub")
+SELECTION_CHECK_S = 0.3
+DISCONNECT_ROUNDS = 2
+CLIENT_TYPES = ("normal", "pubsub")
 """The client types to disconnect. A subscriber has the type `pubsub` even if it also writes, as RESP3 allows."""
 
 
@@ -41,58 +44,58 @@ class ClientDisconnector:
 
     def __init__(
         self,
-        own_server: Callable[[], Link],
-        led_here: Callable[[], bool],
+        connect: Callable[[], Link],
+        selects_this_pod: Callable[[], bool],
         members: Callable[[], Collection[str]],
         log: Log,
     ) -> None:
         """Create the disconnector.
 
         Args:
-            own_server: Returns an authenticated connection, or raises OSError or MalformedReply.
-            led_here: Returns whether the primary Service selects this Pod. May raise KubeError.
+            connect: Returns an authenticated connection, or raises OSError or MalformedReply.
+            selects_this_pod: Returns whether the primary Service selects this Pod. May raise KubeError.
             members: Returns the IP addresses of the instance's Pods.
         """
-        self._own_server, self._selects_this_pod, self._members, self._log = own_server, led_here, members, log
+        self._connect, self._selects_this_pod, self._members, self._log = connect, selects_this_pod, members, log
         self._was_primary = False
         self._rounds = 0
-        self._next = float("-inf")
+        self._due_at = float("-inf")
 
-    def look(self, now: float, *, is_primary: bool) -> None:
+    def update(self, now: float, *, is_primary: bool) -> None:
         """Process one poll, and disconnect the clients if a round is due. Raises KubeError."""
         if is_primary:
             self._was_primary, self._rounds = True, 0
         elif self._was_primary:
-            self._was_primary, self._rounds, self._next = False, ROUNDS, now
-        if not self._rounds or now < self._next:
+            self._was_primary, self._rounds, self._due_at = False, DISCONNECT_ROUNDS, now
+        if not self._rounds or now < self._due_at:
             return
-        self._next = now + LOOK_S
+        self._due_at = now + SELECTION_CHECK_S
         if self._selects_this_pod():
             return
         try:
             self._kill_clients()
         except (OSError, MalformedReply):
             return  # Either the server has exited and closed its connections, or a later call retries.
-        self._rounds, self._next = self._rounds - 1, now + DISCONNECT_RETRY_S
+        self._rounds, self._due_at = self._rounds - 1, now + DISCONNECT_RETRY_S
 
     def _kill_clients(self) -> None:
-        with self._own_server() as link:
-            replies = link.ask(*(("CLIENT", "LIST", "TYPE", kind) for kind in KINDS))
+        with self._connect() as link:
+            replies = link.ask(*(("CLIENT", "LIST", "TYPE", kind) for kind in CLIENT_TYPES))
             lists = [entry.decode(errors="replace") for entry in replies if isinstance(entry, bytes)]
-            client_ids = [client for entry in lists for client in clients_in(entry, self._members())]
+            client_ids = [client for entry in lists for client in external_client_ids(entry, self._members())]
             if client_ids:
                 link.ask(*(("CLIENT", "KILL", "ID", entry) for entry in client_ids))
         if client_ids:
-            self._log.info("clients", f"{len(client_ids)} connections ended: the primary is another one now")
+            self._log.info(SOURCE, f"closed {len(client_ids)} client connections: this server is no longer the primary")
 
 
-def clients_in(told: str, members: Collection[str]) -> Iterator[str]:
-    """Yield the IDs of the external clients in the `CLIENT LIST` reply `told`.
+def external_client_ids(reply: str, members: Collection[str]) -> Iterator[str]:
+    """Yield the IDs of the external clients in the `CLIENT LIST` reply `reply`.
 
     Internal clients are the addresses in `members`, system users (with the prefix `_`), and connections from within the
     Pod: over loopback, as `pulumi up` connects, or over the Unix socket, whose path appears as the address.
     """
-    for line in told.splitlines():
+    for line in reply.splitlines():
         fields = {name: value for name, _, value in (word.partition("=") for word in line.split(" "))}
         internal = _host(fields["addr"]) in members or fields.get("user", "").startswith("_")
         local_host = _host(fields["laddr"])
@@ -116,16 +119,16 @@ KEYS_REPORT_RETRY_S = 15.0
 class KeyPresenceReporter:
     """The part that records in the instance's status whether the primary has keys. Not thread-safe."""
 
-    def __init__(self, environment: Environment, known: DesiredStateCache, api: Callable[[], Api]) -> None:
+    def __init__(self, environment: Environment, desired_state: DesiredStateCache, api: Callable[[], Api]) -> None:
         self._environment = environment
-        self._known = known
+        self._desired_state = desired_state
         self._api = api
         self._last_observed: tuple[str, bool] | None = None
         """The server's run ID, and whether it had keys, at the last poll."""
         self._changed = False
-        self._next = float("-inf")
+        self._due_at = float("-inf")
 
-    def look(self, live: DatasetState, now: float) -> None:
+    def update(self, live: DatasetState, now: float) -> None:
         """Update the status after any change, even a reverted one, which `pulumi up` may have recorded.
 
         Does nothing without persistence. Raises KubeError, and then retries after `KEYS_REPORT_RETRY_S`.
@@ -134,11 +137,11 @@ class KeyPresenceReporter:
         if observed != self._last_observed:
             self._changed = has_keys or (self._last_observed is not None and self._last_observed[0] == run_id)
             self._last_observed = observed
-        if not self._changed or now < self._next:
+        if not self._changed or now < self._due_at:
             return
-        self._next = now + KEYS_REPORT_RETRY_S
-        declared = self._known.declared
-        if declared is None or not declared.persistent:
+        self._due_at = now + KEYS_REPORT_RETRY_S
+        desired = self._desired_state.declared
+        if desired is None or not desired.persistent:
             return
         env = self._environment
         write_empty(self._api(), env.namespace, env.instance, empty=not has_keys)
@@ -153,36 +156,38 @@ class KeyPresenceReporter:
 
 LABEL_CHECK_S = 15.0
 """Seconds between checks of the local Pod's label."""
-CALM_S = 20.0
+LABEL_DELAY_S = 20.0
 """Seconds from a role change to the first check. By then, the primary's agent has written the label."""
 
 
 class RoleLabels:
     """The writer of the Pods' role labels. Not thread-safe. Its methods raise KubeError."""
 
-    def __init__(self, environment: Environment, known: DesiredStateCache, api: Callable[[], Api], log: Log) -> None:
+    def __init__(
+        self, environment: Environment, desired_state: DesiredStateCache, api: Callable[[], Api], log: Log
+    ) -> None:
         self._environment = environment
-        self._known = known
+        self._desired_state = desired_state
         self._api = api
         self._log = log
         self._role: Role | None = None
-        self._next = float("-inf")
+        self._due_at = float("-inf")
 
-    def lead(self) -> None:
+    def label_all(self) -> None:
         """Label the other Pods as replicas, and then this Pod as the primary. Idempotent."""
-        for member in self._known.others:
+        for member in self._desired_state.others:
             # A scale-in revokes access to a Pod before it deletes the Pod.
             with suppress(ApiForbidden):
                 self._label(pod_name(self._environment.instance, member), Role.REPLICA)
         self._label(self._environment.pod, Role.PRIMARY)
 
-    def look(self, role: Role, now: float) -> None:
+    def update(self, role: Role, now: float) -> None:
         """Repair the local Pod's label if a check is due."""
         if role is not self._role:
-            self._role, self._next = role, now + CALM_S
-        if now < self._next:
+            self._role, self._due_at = role, now + LABEL_DELAY_S
+        if now < self._due_at:
             return
-        self._next = now + LABEL_CHECK_S
+        self._due_at = now + LABEL_CHECK_S
         self._label(self._environment.pod, role)
 
     def _label(self, pod: str, role: Role) -> None:
@@ -192,7 +197,7 @@ class RoleLabels:
         if current is None or (current["metadata"].get("labels") or {}).get(ROLE_LABEL) == role:
             return
         self._api().merge(path, {"metadata": {"labels": {ROLE_LABEL: str(role)}}})
-        self._log.info("clients", f"{pod} is labelled {role}")
+        self._log.info(SOURCE, f"labeled Pod {pod} as {role}")
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -203,102 +208,93 @@ class RoleLabels:
 # primary may not know that it was replaced (ADR 0014). It also updates the role labels, and disconnects clients after a
 # demotion. An API server outage blocks these tasks but does not affect the server.
 
-SOURCE = "clients"
-CHECK_S = 15.0
+ENDPOINTS_CHECK_S = 15.0
 """Seconds between checks that the EndpointSlices are still correct."""
-FAILED_S = UNCONFIRMED_S = 1.0
-ASK_S = 0.5
-SILENT_S = 10.0
+RETRY_S = 1.0
+"""Seconds before the next attempt after an error, or while the primary role is unconfirmed."""
+POLL_TIMEOUT_S = 0.5
+PEER_TIMEOUT_S = 0.5
+MAX_REPLICA_LAG_S = 10.0
 """Seconds without an acknowledgment after which a replica gets no more read traffic.
 
 Replicas acknowledge once a second, but a primary keeps listing a replica on a lost machine for a minute.
 """
 
 
-class Clients:
+class ClientRouter:
     """The loop that routes clients to the primary and to the in-sync replicas."""
 
     def __init__(
         self,
         runtime: Runtime,
-        known: DesiredStateCache,
+        desired_state: DesiredStateCache,
         peers: Peers,
         api: Callable[[], Api],
-        primary: Callable[[], Member | None],
+        mode: FailoverMode,
         *,
-        confirms: Callable[[float], bool],
-        own_server: Callable[[], Link],
-        by_up: bool,
+        connect: Callable[[], Link],
     ) -> None:
-        """Create the loop.
-
-        Args:
-            primary: Returns the primary according to the failover mode, or None if unknown.
-            confirms: Returns whether the local server is the primary by a decision made after the given monotonic time.
-            own_server: Returns an authenticated connection, or raises OSError or MalformedReply.
-            by_up: Whether the failover mode is manual. A primary then counts as confirmed only if the EndpointSlices
-                already select it.
-        """
+        """Create the loop. `connect` returns an authenticated connection, or raises OSError or MalformedReply."""
         self._runtime = runtime
-        self._known = known
+        self._desired_state = desired_state
         self._peers = peers
         self._api = api
-        self._primary = primary
-        self._confirms = confirms
-        self._by_up = by_up
+        self._mode = mode
+        self._manual = isinstance(mode, ManualMode)
+        """In manual mode, a primary counts as confirmed only if the EndpointSlices already select it."""
         self._routed_replicas: tuple[Member, ...] | None = None
         """The in-sync replicas at the last write, or None unless this Pod is the confirmed, selected primary."""
         self._last_observed: tuple[str, float] | None = None
         """The version of the EndpointSlices, and the monotonic time at which it was first read."""
-        self._next = float("-inf")
+        self._due_at = float("-inf")
         self._last_warning = ""
-        self._key_presence = KeyPresenceReporter(runtime.environment, known, api)
-        self._labels = RoleLabels(runtime.environment, known, api, runtime.log)
+        self._key_presence = KeyPresenceReporter(runtime.environment, desired_state, api)
+        self._labels = RoleLabels(runtime.environment, desired_state, api, runtime.log)
         env = runtime.environment
         self._disconnector = ClientDisconnector(
-            own_server, self._is_selected, lambda: (env.address, *peers.addresses().values()), runtime.log
+            connect, self._is_selected, lambda: (env.address, *peers.addresses().values()), runtime.log
         )
-        self.troubles: tuple[str, ...] = ()
+        self.problems: tuple[str, ...] = ()
         """The problems that need a reconcile: an unconfirmed primary, or deleted EndpointSlices."""
 
     def run(self) -> None:
         """Process each poll of the local server until the agent stops."""
         number = -1
         while not self._runtime.stopping.is_set():
-            state = self._runtime.server.wait(after=number, timeout_s=0.5)
+            state = self._runtime.server.wait(after=number, timeout_s=POLL_TIMEOUT_S)
             number = state.number
             self._runtime.beat(SOURCE)
             live = of_dataset(state)
             if live is None:
                 continue
             try:
-                self.look(live, time.monotonic())
+                self.update(live, time.monotonic())
             except ApiConflict:
-                self._next = float("-inf")
+                self._due_at = float("-inf")
             except ValkeyctlError as error:
-                self._next = time.monotonic() + FAILED_S
-                self._warn_once(f"clients can't be led: {error}")
+                self._due_at = time.monotonic() + RETRY_S
+                self._warn_once(f"cannot update client routing: {error.problem}")
             else:
                 self._last_warning = ""
 
-    def look(self, live: DatasetState, now: float) -> None:
+    def update(self, live: DatasetState, now: float) -> None:
         """Process one poll, and update endpoints, labels, connections and key presence as due. Raises KubeError."""
-        self._disconnector.look(now, is_primary=live.is_primary)
+        self._disconnector.update(now, is_primary=live.is_primary)
         if not live.is_primary:
-            self._routed_replicas, self._last_observed, self._next, self.troubles = None, None, float("-inf"), ()
-            self._labels.look(Role.REPLICA, now)
+            self._routed_replicas, self._last_observed, self._due_at, self.problems = None, None, float("-inf"), ()
+            self._labels.update(Role.REPLICA, now)
             return
-        if not self._by_up and self._primary() != self._runtime.environment.member:
+        if not self._manual and self._mode.primary != self._runtime.environment.member:
             if self._routed_replicas is not None:
-                self._routed_replicas, self._next = None, float("-inf")
-            if self._last_observed is None and now >= self._next:
+                self._routed_replicas, self._due_at = None, float("-inf")
+            if self._last_observed is None and now >= self._due_at:
                 self._read_slices()  # Read first, so that a later decision needs no second query.
             return
-        replicas = tuple(sorted(in_sync(live, self._known.member_at, silent_s=SILENT_S)))
-        if now >= self._next or (self._routed_replicas not in (None, replicas) and not self._last_warning):
+        replicas = tuple(sorted(in_sync(live, self._desired_state.member_at, silent_s=MAX_REPLICA_LAG_S)))
+        if now >= self._due_at or (self._routed_replicas not in (None, replicas) and not self._last_warning):
             self._route_here(replicas, now)
         if self._routed_replicas is not None:
-            self._key_presence.look(live, now)
+            self._key_presence.update(live, now)
 
     def _route_here(self, replicas: tuple[Member, ...], now: float) -> None:
         """Update the EndpointSlices and the labels, provided that the local server is still the primary."""
@@ -306,15 +302,21 @@ class Clients:
         me = Endpoint(env.member, env.pod, env.host, env.address, env.client_port)
         desired = wanted(me, self._endpoints_of(replicas))
         slices, since = self._read_slices()
-        if not slices.lead_to(env.pod) and (self._by_up or not self._confirms(since)):
-            self._routed_replicas, self._next = None, now + (UNCONFIRMED_S if self._by_up else 0.0)
+        if not slices.lead_to(env.pod) and (self._manual or not self._is_confirmed(since)):
+            self._routed_replicas, self._due_at = None, now + (RETRY_S if self._manual else 0.0)
             return
         for line in write_over(self._api(), slices, desired):
-            self._runtime.log.info(SOURCE, f"clients go to {line}")
+            self._runtime.log.info(SOURCE, f"updated EndpointSlice {line}")
         if replicas != self._routed_replicas:
-            self._labels.lead()
-        self._labels.look(Role.PRIMARY, now)
-        self._routed_replicas, self._next = replicas, now + CHECK_S
+            self._labels.label_all()
+        self._labels.update(Role.PRIMARY, now)
+        self._routed_replicas, self._due_at = replicas, now + ENDPOINTS_CHECK_S
+
+    def _is_confirmed(self, since: float) -> bool:
+        """Return whether the local server is the primary by a decision made after the monotonic time `since`."""
+        # The local server may have been demoted since the last poll.
+        live = of_dataset(self._runtime.server.look_again(POLL_TIMEOUT_S))
+        return live is not None and live.is_primary and live.at >= since and self._mode.confirms(since)
 
     def _read_slices(self) -> tuple[Slices, float]:
         """Return the EndpointSlices, and the monotonic time at which their version was first read. Raises KubeError."""
@@ -322,23 +324,25 @@ class Clients:
         try:
             slices = read_endpoints(self._api(), env.namespace, env.instance)
         except ApiNotFound:
-            self.troubles = ("the endpoints of its Services are missing",)
+            self.problems = ("the EndpointSlices of the Services are missing",)
             raise
-        not_selected = self._by_up and not slices.lead_to(env.pod)
-        self.troubles = ("it is a primary, and clients aren't led to it",) if not_selected else ()
+        not_selected = self._manual and not slices.lead_to(env.pod)
+        self.problems = (
+            ("this server is a primary, but the primary Service does not select it",) if not_selected else ()
+        )
         if self._last_observed is None or self._last_observed[0] != slices.version:
             self._last_observed = (slices.version, time.monotonic())
         return slices, self._last_observed[1]
 
-    def handed_over(self) -> None:
+    def route_to_new_primary(self) -> None:
         """Route clients to the new primary after a preStop switchover. Only the manual failover mode needs this."""
         live = of_dataset(self._runtime.server.state)
-        if not self._by_up or live is None or live.upstream is None:
+        if not self._manual or live is None or live.upstream is None:
             return
-        successor, env = self._known.member_at(live.upstream.host), self._runtime.environment
+        successor, env = self._desired_state.member_at(live.upstream.host), self._runtime.environment
         try:
             slices = read_endpoints(self._api(), env.namespace, env.instance)
-            statuses = self._peers.ask(self._known.others, ASK_S)
+            statuses = self._peers.ask(self._desired_state.others, PEER_TIMEOUT_S)
             if successor is None or successor not in statuses or not statuses[successor].is_primary:
                 return
             others = [m for m, status in statuses.items() if status.linked and status.upstream == successor]
@@ -348,7 +352,7 @@ class Clients:
                 wanted(next(iter(self._endpoints_of([successor])), None), self._endpoints_of(others)),
             )
         except ValkeyctlError as error:
-            self._warn_once(f"clients can't be led to {successor}: {error}")
+            self._warn_once(f"cannot route clients to {successor}: {error.problem}")
 
     def _is_selected(self) -> bool:
         """Return whether the primary Service selects this Pod. Raises KubeError."""

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from valkeyctl.agent.failover.cluster_startup import Hold, Start, decide, follows
 from valkeyctl.agent.failover.cluster_takeover import How, Promote, stand_in
 from valkeyctl.agent.member_status import Follower, MemberStatus, Owner, Server
-from valkeyctl.agent.startup_gate import PROMISE_S
+from valkeyctl.agent.startup_gate import GUARANTEE_S
 from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import EMPTY, equal_layout
@@ -46,7 +46,8 @@ class Pod:
         stuck_until: The server crashes while loading until this time.
         asked_at: The time at which the server requested permission to start.
         starting: Whether the agent has decided to start the server, and so no longer reports it as held.
-        promised_at: The time at which a replica last saw the server as held. The server must not start for `PROMISE_S`
+        promised_at: The time at which a replica last saw the server as held. The server must not start for
+        `GUARANTEE_S`
             after that.
         warned: Whether the server began serving with a data loss warning.
         remembers: Members that were its replicas when it last ran, but no longer are.
@@ -309,7 +310,7 @@ class World:
             verdict = decide(me, told, self.now - pod.asked_at)
             pod.starting = isinstance(verdict, Start)
             if isinstance(verdict, Start):
-                if self.now - pod.promised_at <= PROMISE_S:
+                if self.now - pod.promised_at <= GUARANTEE_S:
                     return
                 if me.role is Role.PRIMARY and me.slots and not self._is_superseded(pod):
                     self._record_serving(pod, warned=verdict.warning)

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from valkeyctl.agent.client import Command, Reply
 from valkeyctl.agent.env import Log
-from valkeyctl.agent.reconcile.routing import DISCONNECT_RETRY_S, ClientDisconnector, clients_in
+from valkeyctl.agent.reconcile.routing import DISCONNECT_RETRY_S, ClientDisconnector, external_client_ids
 
 POD = "10.0.0.1"
 CLIENTS = (
@@ -19,8 +19,8 @@ CLIENTS = (
 
 
 def test_members_system_users_and_who_comes_through_the_pod_itself_stay() -> None:
-    assert list(clients_in(CLIENTS, (POD, "10.0.0.2"))) == ["3", "7"]
-    assert list(clients_in("", ())) == []
+    assert list(external_client_ids(CLIENTS, (POD, "10.0.0.2"))) == ["3", "7"]
+    assert list(external_client_ids("", ())) == []
 
 
 @dataclass
@@ -51,15 +51,15 @@ class Here:
 def test_they_are_sent_away_once_the_service_leads_elsewhere_and_once_more() -> None:
     here = Here()
     dismissal = here.dismissal()
-    dismissal.look(0, is_primary=True)
-    dismissal.look(1, is_primary=False)
+    dismissal.update(0, is_primary=True)
+    dismissal.update(1, is_primary=False)
     assert here.ended == [], "they would come back"
     here.led_here = False
-    dismissal.look(2, is_primary=False)
-    dismissal.look(2.5, is_primary=False)
+    dismissal.update(2, is_primary=False)
+    dismissal.update(2.5, is_primary=False)
     assert here.ended == ["3"]
-    dismissal.look(2 + DISCONNECT_RETRY_S, is_primary=False)
-    dismissal.look(9, is_primary=False)
+    dismissal.update(2 + DISCONNECT_RETRY_S, is_primary=False)
+    dismissal.update(9, is_primary=False)
     assert here.ended == ["3", "3"]
 
 
@@ -67,28 +67,28 @@ def test_so_is_who_has_subscribed() -> None:
     """With RESP 3 its writes may come over the same connection; and a replica tells nobody that a key has expired."""
     here = Here(led_here=False, kind="pubsub")
     dismissal = here.dismissal()
-    dismissal.look(0, is_primary=True)
-    dismissal.look(1, is_primary=False)
+    dismissal.update(0, is_primary=True)
+    dismissal.update(1, is_primary=False)
     assert here.ended == ["3"]
 
 
 def test_clients_of_a_replica_and_of_a_primary_stay() -> None:
     here = Here(led_here=False)
     dismissal = here.dismissal()
-    dismissal.look(0, is_primary=False)
-    dismissal.look(1, is_primary=True)
+    dismissal.update(0, is_primary=False)
+    dismissal.update(1, is_primary=True)
     assert here.ended == []
-    dismissal.look(2, is_primary=False)
-    dismissal.look(3, is_primary=True)
-    dismissal.look(9, is_primary=True)
+    dismissal.update(2, is_primary=False)
+    dismissal.update(3, is_primary=True)
+    dismissal.update(9, is_primary=True)
     assert here.ended == ["3"], "it has the role again"
 
 
 def test_a_server_that_can_t_be_asked_is_asked_again() -> None:
     here = Here(led_here=False, refuses=True)
     dismissal = here.dismissal()
-    dismissal.look(0, is_primary=True)
-    dismissal.look(1, is_primary=False)
+    dismissal.update(0, is_primary=True)
+    dismissal.update(1, is_primary=False)
     here.refuses = False
-    dismissal.look(2, is_primary=False)
+    dismissal.update(2, is_primary=False)
     assert here.ended == ["3"]

@@ -42,33 +42,33 @@ def holding(fake: FakeApi, *, persistent: bool = True) -> KeyPresenceReporter:
 
 def test_the_first_key_is_told_and_so_is_that_all_were_deleted(fake: FakeApi) -> None:
     here = holding(fake)
-    here.look(live(keys=False), 0.0)
+    here.update(live(keys=False), 0.0)
     assert told(fake) == {"empty": "true"}
-    here.look(live(keys=True), 1.0)
+    here.update(live(keys=True), 1.0)
     assert told(fake) == {}
-    here.look(live(keys=False), 2.0)
+    here.update(live(keys=False), 2.0)
     assert told(fake) == {}, "a cache that is emptied and filled all the time is told now and then"
-    here.look(live(keys=False), 1.0 + KEYS_REPORT_RETRY_S)
+    here.update(live(keys=False), 1.0 + KEYS_REPORT_RETRY_S)
     assert told(fake) == {"empty": "true"}
 
 
 def test_a_server_that_starts_without_keys_may_have_lost_them(fake: FakeApi) -> None:
     here = holding(fake)
-    here.look(live(keys=True), 0.0)
-    here.look(live(keys=False, run="two"), 2 * KEYS_REPORT_RETRY_S)
+    here.update(live(keys=True), 0.0)
+    here.update(live(keys=False, run="two"), 2 * KEYS_REPORT_RETRY_S)
     assert told(fake) == {}
 
 
 def test_without_volumes_it_tells_nobody_anything(fake: FakeApi) -> None:
-    holding(fake, persistent=False).look(live(keys=True), 0.0)
+    holding(fake, persistent=False).update(live(keys=True), 0.0)
     assert told(fake) == {"empty": "true"}
 
 
 def test_a_key_that_comes_right_after_an_up_has_seen_none_is_told(fake: FakeApi) -> None:
     here = holding(fake)
-    here.look(live(keys=True), 0.0)
-    here.look(live(keys=False), 1.0)
+    here.update(live(keys=True), 0.0)
+    here.update(live(keys=False), 1.0)
     told(fake)["empty"] = "true"  # by an `up` that looked just then
-    here.look(live(keys=True), 2.0)
-    here.look(live(keys=True), KEYS_REPORT_RETRY_S)
+    here.update(live(keys=True), 2.0)
+    here.update(live(keys=True), KEYS_REPORT_RETRY_S)
     assert told(fake) == {}

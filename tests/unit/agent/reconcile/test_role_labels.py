@@ -11,7 +11,7 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.env import Log
-from valkeyctl.agent.reconcile.routing import CALM_S, LABEL_CHECK_S, RoleLabels
+from valkeyctl.agent.reconcile.routing import LABEL_CHECK_S, LABEL_DELAY_S, RoleLabels
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.client import connect
@@ -44,28 +44,28 @@ def told(fake: FakeApi) -> list[str | None]:
 
 def test_whoever_leads_labels_all_pods_and_its_own_last(fake: FakeApi) -> None:
     new = labels(fake, 1)
-    new.lead()
+    new.label_all()
     assert told(fake) == ["replica", "primary", "replica"]
     written = [path for method, path in fake.seen if method == "PATCH"]
     assert written == [f"{PODS}0", f"{PODS}2", f"{PODS}1"]
-    new.lead()
+    new.label_all()
     assert [path for method, path in fake.seen if method == "PATCH"] == written
 
 
 def test_a_pod_that_it_has_no_right_to_any_more_keeps_no_other_from_its_label(fake: FakeApi) -> None:
     """An `up` is taking it out."""
     fake.fault = lambda _method, path: 403 if path == f"{PODS}2" else None
-    labels(fake, 1).lead()
+    labels(fake, 1).label_all()
     assert told(fake) == ["replica", "primary", None]
 
 
 def test_a_label_that_somebody_took_away_comes_back(fake: FakeApi) -> None:
     own = labels(fake, 2)
-    own.look(Role.REPLICA, 0.0)
-    own.look(Role.REPLICA, CALM_S - 1)
+    own.update(Role.REPLICA, 0.0)
+    own.update(Role.REPLICA, LABEL_DELAY_S - 1)
     assert fake.seen == []
-    own.look(Role.REPLICA, CALM_S)
+    own.update(Role.REPLICA, LABEL_DELAY_S)
     assert told(fake) == ["primary", "replica", "replica"]
     fake.objects[f"{PODS}2"]["metadata"]["labels"].clear()
-    own.look(Role.REPLICA, CALM_S + LABEL_CHECK_S)
+    own.update(Role.REPLICA, LABEL_DELAY_S + LABEL_CHECK_S)
     assert told(fake) == ["primary", "replica", "replica"]

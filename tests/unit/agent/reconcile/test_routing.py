@@ -21,9 +21,8 @@ from valkeyctl.agent.failover.sentinel import Parts, SentinelMode
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum, SentinelReply
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.monitor import DatasetState, Phase
-from valkeyctl.agent.reconcile.routing import CHECK_S, SILENT_S, Clients
+from valkeyctl.agent.reconcile.routing import ENDPOINTS_CHECK_S, MAX_REPLICA_LAG_S, ClientRouter
 from valkeyctl.agent.replication.desired_state import DesiredStateCache
-from valkeyctl.agent.replication.leader import make_clients
 from valkeyctl.dataplane.model import Address, Endpoint, Member, pod_name
 from valkeyctl.kube.client import Api, connect
 from valkeyctl.kube.endpointslices import ensure_endpoints, members_in, slice_path, wanted, write_endpoints
@@ -100,20 +99,12 @@ class Scene:
         words = [SentinelReply(Address(f"s{n}"), Address(at(self.named).host), self.epoch, others=2) for n in range(3)]
         return SentinelQuorum(tuple(words), 3)
 
-    def clients(self, decider: FailoverMode) -> Clients:
+    def clients(self, decider: FailoverMode) -> ClientRouter:
         """The real ones."""
         log = Log(to=io.StringIO())
         runtime = SimpleNamespace(environment=PLACE, log=log, server=self, peers=self, stopping=threading.Event())
-        agent = SimpleNamespace(
-            known=self.known,
-            peers=self,
-            api=lambda: self.api,
-            watch=self,
-            decider=decider,
-            own_server=None,
-            is_by_up=isinstance(decider, ManualMode),
-        )
-        return make_clients(cast(Any, agent), cast(Any, runtime))
+        stub = cast(Any, self)
+        return ClientRouter(cast(Any, runtime), self.known, stub, lambda: self.api, decider, connect=stub)
 
     @property
     def known(self) -> DesiredStateCache:
@@ -136,7 +127,7 @@ class Scene:
 
 @pytest.fixture
 def scene(monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
-    """Clients are led to this member."""
+    """ClientRouter are led to this member."""
     fake = FakeApi()
     owners = [{"kind": "StatefulSet", "name": "t-s0", "controller": True}]
     for member in (ME, OTHER):
@@ -162,12 +153,12 @@ def test_who_was_replaced_while_it_was_frozen_does_not_lead_clients_back(scene: 
     decider = scene.by_sentinels()
     decider.ask()
     clients = scene.clients(decider)
-    clients.look(scene.seen, 0.0)
+    clients.update(scene.seen, 0.0)
     assert scene.rw() == (at(ME).pod,)
     replaced(scene)
-    clients.look(scene.seen, CHECK_S)
+    clients.update(scene.seen, ENDPOINTS_CHECK_S)
     assert scene.rw() == (at(OTHER).pod,)
-    clients.look(scene.seen, CHECK_S + 1)
+    clients.update(scene.seen, ENDPOINTS_CHECK_S + 1)
     assert scene.rw() == (at(OTHER).pod,)
 
 
@@ -176,10 +167,10 @@ def test_nor_does_who_cannot_ask_the_sentinels(scene: Scene, monkeypatch: pytest
     decider = scene.by_sentinels()
     decider.ask()
     clients = scene.clients(decider)
-    clients.look(scene.seen, 0.0)
+    clients.update(scene.seen, 0.0)
     replaced(scene)
     monkeypatch.setattr(sentinel_client, "ask", lambda *_, **__: SentinelQuorum((), 3))
-    clients.look(scene.seen, CHECK_S)
+    clients.update(scene.seen, ENDPOINTS_CHECK_S)
     assert scene.rw() == (at(OTHER).pod,)
 
 
@@ -188,10 +179,10 @@ def test_nor_who_has_given_the_role_away_since_its_server_was_looked_at(scene: S
     decider = scene.by_sentinels()
     decider.ask()
     clients = scene.clients(decider)
-    clients.look(scene.seen, 0.0)
+    clients.update(scene.seen, 0.0)
     scene.role = "slave"
     scene.lead_to(OTHER)
-    clients.look(scene.seen, CHECK_S)
+    clients.update(scene.seen, ENDPOINTS_CHECK_S)
     assert scene.rw() == (at(OTHER).pod,)
 
 
@@ -219,7 +210,7 @@ def test_nor_whose_lease_ran_out_while_it_asked_where_its_replicas_are(scene: Sc
             scene.lead_to(OTHER)
 
     scene.fake.fault = is_late
-    clients.look(scene.seen, 0.0)
+    clients.update(scene.seen, 0.0)
     assert not decider.holds
     assert scene.rw() == (at(OTHER).pod,)
 
@@ -232,12 +223,12 @@ def test_a_successor_is_led_to_without_another_question_to_the_sentinels(scene: 
     decider.ask()
     clients = scene.clients(decider)
     scene.seen = looked("master")
-    clients.look(scene.seen, 0.0)
+    clients.update(scene.seen, 0.0)
     assert scene.rw() == (at(OTHER).pod,)
     scene.named, scene.epoch = ME, 2
     decider.ask()
     asked = scene.asked
-    clients.look(scene.seen, 0.1)
+    clients.update(scene.seen, 0.1)
     assert scene.rw() == (at(ME).pod,)
     assert scene.asked == asked
 
@@ -249,24 +240,24 @@ def test_who_was_given_the_role_is_led_to_while_the_former_one_follows_it(scene:
     scene.told = {OTHER: replica(OTHER, upstream=ME, linked=follows)}
     decider = scene.by_sentinels()
     decider.ask()
-    scene.clients(decider).look(scene.seen, 0.0)
+    scene.clients(decider).update(scene.seen, 0.0)
     assert scene.rw() == (at(ME if follows else OTHER).pod,)
 
 
 def test_without_a_decider_only_who_is_led_to_already_writes(scene: Scene) -> None:
     clients = scene.clients(ManualMode(lambda: None, lambda: False, lambda _deadline: ""))
-    clients.look(scene.seen, 0.0)
-    assert clients.troubles == ()
+    clients.update(scene.seen, 0.0)
+    assert clients.problems == ()
     scene.lead_to(OTHER)
-    clients.look(scene.seen, CHECK_S)
+    clients.update(scene.seen, ENDPOINTS_CHECK_S)
     assert scene.rw() == (at(OTHER).pod,)
-    assert clients.troubles != ()
+    assert clients.problems != ()
 
 
 def test_readers_leave_a_replica_whose_machine_is_lost(scene: Scene) -> None:
     """Nothing ends its connection, so that the primary lists it as online for a minute more."""
     clients = scene.clients(cast("FailoverMode", Holder()))
-    clients.look(looked("master", OTHER, lag_s=1), 0.0)
+    clients.update(looked("master", OTHER, lag_s=1), 0.0)
     assert scene.ro() == (at(OTHER).pod,)
-    clients.look(looked("master", OTHER, lag_s=int(SILENT_S)), 1.0)
+    clients.update(looked("master", OTHER, lag_s=int(MAX_REPLICA_LAG_S)), 1.0)
     assert scene.ro() == (at(ME).pod,)

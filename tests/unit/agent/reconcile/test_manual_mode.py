@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from tests.unit.dataplane.replication.test_plan_rules import DOWN, SPEC, A, B, C, change, formed, gone, silent
-from valkeyctl.agent.replication.heal import hold_back
+from valkeyctl.agent.reconcile.replication import block_unfenced_promotion
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.plan import Blocked, Done, Round
 from valkeyctl.dataplane.replication.model import ReplicationView
@@ -28,29 +28,29 @@ def test_nobody_is_promoted_beside_a_primary_that_nobody_reaches(recorded: int |
     planned = plan(spec, view)
     assert isinstance(planned, Round)
     assert planned.actions == (Promote(B),), "as `up` does it"
-    left = hold_back(planned, spec, view)
+    left = block_unfenced_promotion(planned, spec, view)
     assert isinstance(left, Round)
     assert left.actions == ()
     assert left.blocked is not None
-    assert "s0-1 could be the primary, but s0-0 may still be it" in left.blocked.reason
+    assert "cannot promote s0-1: unreachable s0-0 may still accept writes" in left.blocked.reason
     assert "`pulumi up`" in left.blocked.remedy
 
 
 def test_a_pod_that_is_gone_takes_no_writes() -> None:
     view = gone(formed().view(), A)
     planned = plan(SPEC, view)
-    assert hold_back(planned, SPEC, view) == planned
+    assert block_unfenced_promotion(planned, SPEC, view) == planned
     assert isinstance(planned, Round)
     assert planned.actions == (Promote(B),)
 
 
 def test_a_pod_that_is_only_about_to_go_may_take_writes_on_its_lost_node() -> None:
     view = gone(formed().view(), A)
-    left = hold_back(plan(SPEC, view), SPEC, view, {A})
+    left = block_unfenced_promotion(plan(SPEC, view), SPEC, view, {A})
     assert isinstance(left, Round)
     assert left.actions == ()
     assert left.blocked is not None
-    assert "s0-0 may still be it" in left.blocked.reason
+    assert "s0-0 may still accept writes" in left.blocked.reason
 
 
 def test_a_replica_that_is_away_keeps_nobody_waiting() -> None:
@@ -60,7 +60,7 @@ def test_a_replica_that_is_away_keeps_nobody_waiting() -> None:
     planned = plan(spec, view)
     assert isinstance(planned, Round)
     assert any(isinstance(step, Promote) for step in planned.actions)
-    assert hold_back(planned, spec, view) == planned
+    assert block_unfenced_promotion(planned, spec, view) == planned
 
 
 def test_where_nobody_knows_who_was_the_primary_all_have_to_answer() -> None:
@@ -69,11 +69,11 @@ def test_where_nobody_knows_who_was_the_primary_all_have_to_answer() -> None:
         view = change(view, member, role=view.nodes[C].role, upstream=None, link=DOWN, cut_off_s=60)
     view = silent(view, C)
     planned = Round((Promote(A),))
-    left = hold_back(planned, SPEC, view)
+    left = block_unfenced_promotion(planned, SPEC, view)
     assert isinstance(left, Blocked)
-    assert "s0-2 may still be it" in left.reason
+    assert "s0-2 may still accept writes" in left.reason
 
 
 def test_other_plans_are_left_alone() -> None:
     view = formed().view()
-    assert hold_back(plan(SPEC, view), SPEC, view) == Done()
+    assert block_unfenced_promotion(plan(SPEC, view), SPEC, view) == Done()

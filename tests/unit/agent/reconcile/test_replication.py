@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, formed, gone, name, stray
-from valkeyctl.agent.replication.heal import _Work
+from valkeyctl.agent.reconcile.replication import ReplicationReconciler
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.plan import Plan, Round
 from valkeyctl.dataplane.replication.model import ReplicationView
@@ -20,7 +20,7 @@ def decided(way: Any, view: ReplicationView, *withheld: Member) -> Plan[Action]:
     """What is done by an agent that may not read the Pods of `withheld`."""
     nobody: Any = SimpleNamespace(follow=lambda _spec, _view: None)
     attending: Any = SimpleNamespace(directory=SimpleNamespace(withheld=withheld, dying=frozenset))
-    return _Work(attending, nobody, SPEC, nobody, way, nobody)._decide(SPEC, view)
+    return ReplicationReconciler(attending, nobody, SPEC, nobody, way, nobody)._plan(SPEC, view)
 
 
 @pytest.mark.parametrize(("asked", "demoted"), [(B, {A}), (A, {B}), (None, set())])
@@ -31,7 +31,11 @@ def test_of_two_primaries_none_steps_back_by_an_old_word(asked: Member | None, d
     world = formed()
     stray(world, B)
     way: Any = SimpleNamespace(
-        primary=lambda: A, asked=lambda: asked, decided_elsewhere=lambda: True, hands_off=False, unfenced=False
+        primary=lambda: A,
+        refresh_primary=lambda: asked,
+        selects_primary=lambda: True,
+        changes_roles=False,
+        unfenced=False,
     )
     what = decided(way, world.view())
     steps = actions_of(what)
@@ -41,7 +45,7 @@ def test_of_two_primaries_none_steps_back_by_an_old_word(asked: Member | None, d
 
 def test_nobody_begins_empty_while_a_member_that_was_to_go_may_have_the_data() -> None:
     """An `up` with fewer replicas narrows the agents' rights first, and was killed before it told them."""
-    way: Any = SimpleNamespace(decided_elsewhere=lambda: False, hands_off=False, unfenced=True, due=dict)
+    way: Any = SimpleNamespace(selects_primary=lambda: False, changes_roles=False, unfenced=True, required_offsets=dict)
     world = formed()
     for member in (A, B):
         world.remove(member)

@@ -9,7 +9,7 @@ import pytest
 from valkeyctl.agent.client import MalformedReply, Reply
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.monitor import DATASET_LOOK, DatasetState, Phase, ServerState
-from valkeyctl.agent.replication.leader import judge
+from valkeyctl.agent.reconcile.health import check_replication
 from valkeyctl.dataplane.model import Member, member_of_host
 from valkeyctl.dataplane.view import Role
 
@@ -50,8 +50,10 @@ def replica(ordinal: int | None, link: str = "up", syncing: str = "0", **told: s
 
 
 def troubles(looked: ServerState, decided: Member | None = None, seen: tuple[str, ...] = ()) -> tuple[str, ...]:
-    found = judge(PLACE, looked, ALL, member_at=lambda host: member_of_host("t", host), primary=decided, seen=seen)
-    return found.troubles
+    found = check_replication(
+        PLACE, looked, ALL, member_at=lambda host: member_of_host("t", host), primary=decided, other_problems=seen
+    )
+    return found.problems
 
 
 @pytest.mark.parametrize(
@@ -59,17 +61,21 @@ def troubles(looked: ServerState, decided: Member | None = None, seen: tuple[str
     [
         (primary((1, "online"), (2, "online")), None, ()),
         (primary((1, "online"), (2, "online")), ME, ()),
-        (primary((1, "online"), (2, "online")), SECOND, ("it is a primary beside s0-1",)),
-        (primary((1, "online")), None, ("s0-2 does not follow it",)),
+        (primary((1, "online"), (2, "online")), SECOND, ("this server is a primary, but s0-1 is the elected primary",)),
+        (primary((1, "online")), None, ("s0-2 does not replicate from this primary",)),
         (primary((1, "online"), (2, "wait_bgsave")), None, ("s0-2 is not yet in sync",)),
-        (primary((1, "online"), (2, "online"), (4, "online")), None, ("s0-4 is not declared",)),
+        (primary((1, "online"), (2, "online"), (4, "online")), None, ("s0-4 is not in the spec",)),
         (replica(1), None, ()),
         (replica(1), SECOND, ()),
-        (replica(1), THIRD, ("it follows s0-1, and s0-2 is the primary",)),
-        (replica(4), None, ("it follows s0-4, which is not declared",)),
-        (replica(1, "down"), None, ("its link to its primary is not up",)),
-        (replica(1, syncing="1"), None, ("its link to its primary is not up",)),
-        (replica(None, "down"), None, ("it follows nobody of this instance", "its link to its primary is not up")),
+        (replica(1), THIRD, ("this server replicates from s0-1, but s0-2 is the primary",)),
+        (replica(4), None, ("this server replicates from s0-4, which is not in the spec",)),
+        (replica(1, "down"), None, ("the replication link is down",)),
+        (replica(1, syncing="1"), None, ("the replication link is down",)),
+        (
+            replica(None, "down"),
+            None,
+            ("this replica's primary is not a member of the instance", "the replication link is down"),
+        ),
     ],
 )
 def test_what_is_off(looked: ServerState, decided: Member | None, expected: tuple[str, ...]) -> None:
@@ -82,21 +88,23 @@ def test_what_others_have_seen_counts_too() -> None:
 
 def test_one_that_announces_another_name_is_put_right() -> None:
     looked = state(announces="", role="master")
-    assert "it doesn't announce its name" in troubles(looked)
+    assert "replica-announce-ip is not this Pod's DNS name" in troubles(looked)
 
 
 def test_nothing_is_known_while_the_server_doesn_t_tell() -> None:
     now = time.monotonic()
-    found = judge(PLACE, ServerState(1, Phase.DOWN, now, now), ALL, member_at=lambda _host: None, primary=None)
-    assert (found.troubles, found.role) == ((), None)
+    found = check_replication(
+        PLACE, ServerState(1, Phase.DOWN, now, now), ALL, member_at=lambda _host: None, primary=None
+    )
+    assert (found.problems, found.role) == ((), None)
 
 
 def test_turns_are_by_ordinals_and_pass_over_who_is_gone() -> None:
     named = lambda host: member_of_host("t", host)  # noqa: E731
-    found = judge(PLACE, replica(1, "down"), ALL, member_at=named, primary=None)
+    found = check_replication(PLACE, replica(1, "down"), ALL, member_at=named, primary=None)
     assert found.alive == {ME, THIRD}
     assert found.role is Role.REPLICA
-    found = judge(PLACE, primary((2, "online")), ALL, member_at=named, primary=None)
+    found = check_replication(PLACE, primary((2, "online")), ALL, member_at=named, primary=None)
     assert found.alive == {ME, THIRD}
     assert found.role is Role.PRIMARY
 

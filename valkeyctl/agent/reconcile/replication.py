@@ -1,0 +1,393 @@
+"""The reconciler of a replication group and its Sentinels. The flow of a reconcile is in `heal`.
+
+An agent uses the same planner as `pulumi up`, but never accepts data loss and never plans a switchover of the servers.
+If a Lease or Sentinels select the primary, every pass reads their current choice. This module is slow to import, so it
+is loaded on demand.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+
+from valkeyctl.agent.env import Environment
+from valkeyctl.agent.peers import certificates
+from valkeyctl.agent.reconcile.heal import ReconcileReporter, heal
+from valkeyctl.agent.reconcile.leader import SOURCE, Outcome, ReconcileContext, ReconcileResult
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.client import Credentials, Dialer, DirectDialer
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.model import Address, Endpoint, Member
+from valkeyctl.dataplane.plan import Blocked, Done, Plan, Round, together
+from valkeyctl.dataplane.progress import Progress
+from valkeyctl.dataplane.replication.apply import converge
+from valkeyctl.dataplane.replication.conditions import report
+from valkeyctl.dataplane.replication.conditions import together as combined_report
+from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary, settled_primary
+from valkeyctl.dataplane.replication.model import PATIENCE_S, ReplicationSpec, ReplicationView
+from valkeyctl.dataplane.replication.observe import observe
+from valkeyctl.dataplane.replication.plan import Action, Demote, Promote, Switchover, plan
+from valkeyctl.dataplane.sentinel.apply import converge as reconcile_sentinels
+from valkeyctl.dataplane.sentinel.conditions import SentinelReport
+from valkeyctl.dataplane.sentinel.conditions import report as sentinel_report
+from valkeyctl.dataplane.sentinel.model import OPERATOR, SENTINEL, Parameters, SentinelSpec, sentinel
+from valkeyctl.dataplane.sentinel.observe import observe as observe_sentinels
+from valkeyctl.dataplane.view import Condition, Phase, Unreachable
+from valkeyctl.kube.desired_state import DeclaredDataset, DeclaredSentinels
+from valkeyctl.kube.endpointslices import ensure_endpoints
+from valkeyctl.kube.errors import KubeError
+from valkeyctl.kube.replication import EndpointUpdater, endpoints_condition, wanted_endpoints
+from valkeyctl.kube.status import InstanceStatus
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Split-brain protection in the manual failover mode.
+#
+# Without a Lease or Sentinels, nothing fences an unreachable primary, which may still accept writes behind a network
+# partition. So agents do not replace it; that takes an operator who runs `pulumi up`.
+
+
+def block_unfenced_promotion(
+    next_plan: Plan[Action], spec: ReplicationSpec, view: ReplicationView, terminating: Collection[Member] = ()
+) -> Plan[Action]:
+    """Remove promotions from the plan while a member that may be the primary is unreachable. Pure.
+
+    `terminating` lists the members whose Pod is terminating and whose server may still be running.
+    """
+    if not isinstance(next_plan, Round):
+        return next_plan
+    promotions = [step for step in next_plan.actions if isinstance(step, Promote)]
+    unreachable = _unreachable_primaries(ReplicationState(spec, view), terminating) if promotions else []
+    if not unreachable:
+        return next_plan
+    names = " and ".join(map(str, unreachable))
+    refusal = Blocked(
+        f"cannot promote {promotions[0].member}: unreachable {names} may still accept writes, and agents can fence a "
+        "primary only with `automaticFailover`",
+        f"Run `pulumi up` to promote {promotions[0].member}.",
+        (promotions[0].member,),
+    )
+    blocked = together([refusal, *([next_plan.blocked] if next_plan.blocked else [])])
+    actions = tuple(step for step in next_plan.actions if step not in promotions)
+    return Round(actions, next_plan.waits, blocked) if actions or next_plan.waits else blocked
+
+
+def _unreachable_primaries(state: ReplicationState, terminating: Collection[Member]) -> list[Member]:
+    """Return the unreachable members that are known former primaries, or all of them if none is known.
+
+    A deleted Pod does not count, because Kubernetes removes a Pod only after its node has confirmed that it stopped.
+    """
+    known = {upstream for member, upstream in state.upstream_of.items() if upstream not in (None, member)}
+    if state.spec.last_primary is not None:
+        known.add(Member(0, state.spec.last_primary))
+    unreachable = {member for member, outcome in state.view.missing.items() if isinstance(outcome, Unreachable)}
+    unreachable |= state.view.missing.keys() & set(terminating)
+    return sorted(member for member in unreachable if not known or member in known)
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The reconcile of a replication group.
+
+TIMEOUT_S = 60.0
+"""Seconds after which a reconcile reports failure and is retried later."""
+SENTINEL_FALLBACK_TIMEOUT_S = 10.0
+"""Seconds allowed for reconciling the Sentinels after the reconcile of the servers has failed."""
+SHARD = "s0"
+"""The key of the replication group in `InstanceStatus.primaries`."""
+
+
+@dataclass(frozen=True)
+class FailoverHooks:
+    """The behavior of a reconcile that depends on the failover mode.
+
+    Attributes:
+        primary: Returns the last known primary, or None if it is unknown or the mode does not track one.
+        refresh_primary: Like `primary`, but queries the Sentinels first. Returns None during their failover.
+        selects_primary: Returns whether a Lease or Sentinels select the primary, rather than the reconcile.
+        changes_roles: Whether only the failover mode may promote, demote or switch over a member.
+        unfenced: Whether nothing stops an unreachable primary from accepting writes.
+        required_offsets: Queries the agents for the offsets that replicas must have reached (see `ReplicationView`).
+        sentinels: The Sentinels, if there are any. They must match the spec for the replication group to be Ready.
+    """
+
+    primary: Callable[[], Member | None]
+    refresh_primary: Callable[[], Member | None]
+    selects_primary: Callable[[], bool]
+    changes_roles: bool
+    unfenced: bool
+    required_offsets: Callable[[], Mapping[str, int]]
+    sentinels: SentinelReconciler | None = None
+
+
+def heal_replication(context: ReconcileContext[DeclaredDataset], failover: FailoverHooks) -> ReconcileResult:
+    """Reconcile the replication group and report the result. See `heal`."""
+    env = context.runtime.environment
+
+    def create(state: DeclaredDataset, reporter: ReconcileReporter, dialer: Dialer) -> ReplicationReconciler | Outcome:
+        if not _has_desired_mode(env, state):
+            return Outcome.OUTDATED
+        spec = ReplicationSpec(
+            state.instance,
+            state.replicas,
+            last_primary=_last_primary(reporter.status, state),
+            formed=state.formed or reporter.status.formed,
+            persistent=state.persistent,
+            empty=reporter.status.empty,
+            patience_s=PATIENCE_S,
+        )
+        family = "IPv6" if ":" in env.address else "IPv4"
+        for name in ensure_endpoints(
+            context.api, env.namespace, env.instance, state.owner, architecture=state.architecture, family=family
+        ):
+            context.runtime.log.warning(SOURCE, f"recreated EndpointSlice {name}: it was deleted")
+        endpoint_updater = EndpointUpdater(context.api, env.namespace, env.instance, reporter.log)
+        return ReplicationReconciler(reporter, state, spec, dialer, failover, endpoint_updater)
+
+    return heal(context, create)
+
+
+def _has_desired_mode(environment: Environment, state: DeclaredDataset) -> bool:
+    """Return whether this Pod has the failover mode of the spec. While the mode changes, old Pods must not act."""
+    pod_mode = (environment.architecture, environment.automatic_failover_s is not None)
+    return pod_mode == (state.architecture, state.automatic_failover_s is not None)
+
+
+def _last_primary(status: InstanceStatus, state: DeclaredDataset) -> int | None:
+    """Return the ordinal of the primary in the status, or None if it is unknown or no longer in the spec."""
+    pod = status.primaries.get(SHARD, "")
+    ordinal = pod.rpartition("-")[2]
+    return int(ordinal) if ordinal.isdigit() and int(ordinal) <= state.replicas else None
+
+
+@dataclass
+class ReplicationReconciler:
+    """The `Reconciler` of a replication group and its Sentinels."""
+
+    _reporter: ReconcileReporter
+    _state: DeclaredDataset
+    _spec: ReplicationSpec
+    _dialer: Dialer
+    _failover: FailoverHooks
+    _endpoint_updater: EndpointUpdater
+    _view: ReplicationView = field(init=False)
+    _sentinel_report: SentinelReport | None = field(init=False, default=None)
+
+    def find_problems(self) -> Sequence[str] | None:
+        """Observe the servers and the Sentinels, and describe the next pass. See `Reconciler`."""
+        self._view = observe(self._spec, self._reporter.endpoints(), self._dialer)
+        next_plan = self._plan(self._spec, self._view)
+        if self._failover.sentinels is not None:
+            self._sentinel_report = self._failover.sentinels.observe(self._state, self._reporter.endpoints())
+        sentinels = self._sentinel_report
+        problems = [condition.message for condition in sentinels.conditions if condition.message] if sentinels else []
+        if isinstance(next_plan, Done):
+            return None if sentinels is None or sentinels.ready else problems
+        return [*([next_plan.reason] if isinstance(next_plan, Blocked) else next_plan.describe()), *problems]
+
+    def reconcile(self) -> None:
+        """Reconcile the servers, and then the Sentinels. See `Reconciler`."""
+        reporter = self._reporter
+        self._view = converge(
+            self._spec,
+            reporter.endpoints,
+            self._dialer,
+            deadline_s=TIMEOUT_S,
+            progress=reporter.progress,
+            may_go_on=reporter.check_canceled,
+            missing_since=reporter.context.missing_since,
+            decide=self._plan,
+        )
+        self._reconcile_sentinels(TIMEOUT_S)
+
+    def on_failure(self, error: ValkeyctlError) -> None:
+        """If the reconcile of the servers failed, keep their last state and still try to reconcile the Sentinels."""
+        if not isinstance(view := getattr(error, "view", None), ReplicationView):
+            return
+        self._view = view
+        if self._sentinel_report is not None and not self._sentinel_report.ready:
+            # One unreachable member must not keep the Sentinels from monitoring the others.
+            with suppress(errors.Blocked, errors.DeadlineExceeded):
+                self._reconcile_sentinels(SENTINEL_FALLBACK_TIMEOUT_S)
+
+    def status(self, *, failed: bool) -> tuple[InstanceStatus, str]:
+        """Return the combined status of the servers, the Sentinels and the EndpointSlices. See `Reconciler`."""
+        spec, view, previous = self._with_current_primary(self._spec), self._view, self._reporter.status
+        endpoints = self._endpoints_condition(spec, view)
+        observed = combined_report(report(spec, view), self._sentinel_report, endpoints, formed=spec.formed)
+        status = replace(
+            previous,
+            phase=str(observed.given_up if failed else observed.phase),
+            conditions=observed.conditions,
+            primaries=observed.primaries or previous.primaries,
+            server_version=observed.server_version or previous.server_version,
+            formed=spec.formed or observed.phase is Phase.READY,
+        )
+        return status, observed.conditions[0].message
+
+    def _reconcile_sentinels(self, timeout_s: float) -> None:
+        if self._failover.sentinels is None:
+            return
+        elected = decide_primary(ReplicationState(self._with_current_primary(self._spec), self._view)).primary
+        self._sentinel_report = self._failover.sentinels.reconcile(
+            self._state,
+            self._reporter.endpoints,
+            primary=None if elected is None else elected.member,
+            deadline_s=timeout_s,
+            progress=self._reporter.progress,
+            may_go_on=self._reporter.check_canceled,
+        )
+
+    def _plan(self, spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
+        """Plan the next pass for the current primary, and update the EndpointSlices to match."""
+        spec = self._with_current_primary(replace(spec, last_primary=self._spec.last_primary))
+        if spec.decided_elsewhere and len(ReplicationState(spec, view).claimants) > 1:
+            # The cached primary may predate a failover. Refresh it, or the plan would demote the new primary.
+            spec = self._with_primary(spec, self._failover.refresh_primary())
+        if self._failover.unfenced and not ReplicationState(spec, view).claimants:
+            view = replace(view, due=self._failover.required_offsets())
+        primary = settled_primary(ReplicationState(spec, view))
+        if primary is not None:
+            # Adopt a manual promotion, so that the former primary returns as a replica.
+            self._spec = replace(self._spec, last_primary=primary.ordinal)
+        self._endpoint_updater.follow(spec, view)
+        directory = self._reporter.directory
+        withheld = set(directory.withheld)
+        # A Pod that this agent may not read may still exist and hold data, even without a PVC.
+        next_plan = plan(replace(spec, persistent=spec.persistent or bool(withheld)), view)
+        if self._failover.unfenced:
+            return block_unfenced_promotion(next_plan, spec, view, directory.dying() | withheld)
+        if not self._failover.changes_roles or not isinstance(next_plan, Round):
+            return next_plan
+        kept = tuple(step for step in next_plan.actions if not isinstance(step, Promote | Demote | Switchover))
+        return replace(next_plan, actions=kept)
+
+    def _with_current_primary(self, spec: ReplicationSpec) -> ReplicationSpec:
+        """Return the spec with the current primary, if a Lease or Sentinels select it."""
+        if not self._failover.selects_primary():
+            return spec
+        return self._with_primary(spec, self._failover.primary())
+
+    def _with_primary(self, spec: ReplicationSpec, primary: Member | None) -> ReplicationSpec:
+        ordinal = None if primary not in spec.members else primary.ordinal
+        return replace(spec, decided_elsewhere=True, last_primary=ordinal)
+
+    def _endpoints_condition(self, spec: ReplicationSpec, view: ReplicationView) -> Condition | None:
+        env = self._reporter.context.runtime.environment
+        desired = wanted_endpoints(spec, view, {member: node.endpoint for member, node in view.nodes.items()})
+        try:
+            return endpoints_condition(self._reporter.context.api, env.namespace, env.instance, desired)
+        except KubeError:
+            return None
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The reconcile of the Sentinels, and switchover through them.
+
+
+@dataclass(frozen=True)
+class SentinelReconciler:
+    """An agent's client for the Sentinels of its replication group.
+
+    Attributes:
+        password: Returns the password of the servers.
+        primary: Returns the last known primary, or None.
+    """
+
+    environment: Environment
+    password: Callable[[], bytes]
+    primary: Callable[[], Member | None]
+
+    def observe(self, state: DeclaredDataset, servers: Mapping[Member, Endpoint]) -> SentinelReport:
+        """Observe the Sentinels without changing anything."""
+        sentinels = _desired_sentinels(state)
+        spec = self._spec(state, sentinels)
+        view = observe_sentinels(
+            spec, _resolve_sentinels(sentinels), servers, self._sentinel_dialer(), self._server_dialer()
+        )
+        return sentinel_report(spec, view)
+
+    def reconcile(
+        self,
+        state: DeclaredDataset,
+        servers: Callable[[], Mapping[Member, Endpoint]],
+        *,
+        deadline_s: float,
+        progress: Callable[[Progress], None],
+        may_go_on: Callable[[], None],
+        primary: Member | None = None,
+        wanted: Member | None = None,
+    ) -> SentinelReport:
+        """Reconcile the Sentinels with the desired state, and return the final report.
+
+        Args:
+            servers: Returns the members' current endpoints.
+            primary: The primary to monitor if the failover mode knows none.
+            wanted: The member to switch over to, if any.
+
+        Raises as `dataplane.sentinel.apply.converge`.
+        """
+        sentinels = _desired_sentinels(state)
+        spec = self._spec(state, sentinels, primary, wanted)
+        view = reconcile_sentinels(
+            spec,
+            lambda: _resolve_sentinels(sentinels),
+            servers,
+            self._sentinel_dialer(),
+            self._server_dialer(),
+            deadline_s=deadline_s,
+            progress=progress,
+            may_go_on=may_go_on,
+            monitor_as=Credentials(user=SENTINEL, password=self._sentinel_password()),
+        )
+        return sentinel_report(spec, view)
+
+    def _spec(
+        self,
+        state: DeclaredDataset,
+        sentinels: DeclaredSentinels,
+        primary: Member | None = None,
+        wanted: Member | None = None,
+    ) -> SentinelSpec:
+        primary = self.primary() or primary
+        return SentinelSpec(
+            sentinels.name,
+            {member: Address(self.environment.host_of(member), state.port) for member in state.members},
+            len(sentinels.sentinels),
+            sentinels.quorum,
+            primary=primary if primary in state.members else None,
+            parameters=Parameters(sentinels.down_after_ms, sentinels.failover_timeout_ms, sentinels.parallel_syncs),
+            user=SENTINEL,
+            authenticated=True,
+            # `pulumi up` has already validated the quorum and shown it in the preview.
+            any_quorum=True,
+            wanted=wanted,
+        )
+
+    def _sentinel_password(self) -> str:
+        return self.environment.sentinel_secret.read_bytes().decode()
+
+    def _sentinel_dialer(self) -> DirectDialer:
+        return DirectDialer(Credentials(OPERATOR, self._sentinel_password(), certificates(self.environment)))
+
+    def _server_dialer(self) -> DirectDialer:
+        return DirectDialer(Credentials(None, self.password().decode(), certificates(self.environment)))
+
+
+def _desired_sentinels(state: DeclaredDataset) -> DeclaredSentinels:
+    if state.sentinels is None:
+        raise ValkeyctlError("the desired state lists no Sentinels", remedy="Run `pulumi up` to publish it again.")
+    return state.sentinels
+
+
+def _resolve_sentinels(sentinels: DeclaredSentinels) -> dict[Member, Endpoint]:
+    """Resolve the Sentinels' host names to endpoints. Names that do not resolve are omitted."""
+    endpoints: dict[Member, Endpoint] = {}
+    for ordinal, announced in enumerate(sentinels.sentinels):
+        try:
+            address = str(socket.getaddrinfo(announced.host, announced.port, type=socket.SOCK_STREAM)[0][4][0])
+        except OSError:
+            continue
+        member = sentinel(ordinal)
+        endpoints[member] = Endpoint(member, announced.host.partition(".")[0], announced.host, address, announced.port)
+    return endpoints

@@ -1,0 +1,458 @@
+"""The parts of the agent that differ between a cluster and a replication group, and their wiring.
+
+The server's start waits for this module. It therefore imports only the failover mode that the Pod uses, and the parts
+that use the API server only when `Topology.reconcile_parts` is called.
+"""
+
+# ruff: noqa: PLC0415
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any, Protocol
+
+from valkeyctl.agent import client, http, peers
+from valkeyctl.agent.config.acl import ReplicationUserSync, SentinelUserSync
+from valkeyctl.agent.config.files import AppliedConfig
+from valkeyctl.agent.datadir import Unreadable
+from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.failover.base import FailoverMode, ManualMode
+from valkeyctl.agent.failover.cluster_takeover import Promotion, Upstream
+from valkeyctl.agent.ipc import IpcChannel
+from valkeyctl.agent.member_status import MemberStatus
+from valkeyctl.agent.monitor import CLUSTER_LOOK, DATASET_LOOK, PollQuery, ServerState, Watch, of_dataset
+from valkeyctl.agent.peers import NotOurs, PeerApi, Peers, secure
+from valkeyctl.agent.prestop import (
+    ClusterSwitchover,
+    LastCopy,
+    PreStop,
+    ReplicationSwitchover,
+    SentinelSwitchover,
+    holds_writes,
+)
+from valkeyctl.agent.replication.desired_state import DesiredStateCache
+from valkeyctl.agent.runtime import Loop, Part, PeerAddressBook, Runtime, Threads
+from valkeyctl.agent.self_report import ClusterStatusReporter, ReplicationStatusReporter, StoppedServerFiles
+from valkeyctl.agent.startup_gate import ClusterStartPolicy, ReplicationStartPolicy, StartupGate
+from valkeyctl.dataplane.candidates import AOF_KINDS
+from valkeyctl.dataplane.info import disk_trouble
+from valkeyctl.dataplane.model import Endpoint, Member, pod_name
+from valkeyctl.dataplane.replication.model import ReplicationSpec
+from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA
+
+if TYPE_CHECKING:
+    from valkeyctl.agent.failover.lease.runner import LeaseFailover
+    from valkeyctl.agent.failover.sentinel import SentinelMode
+    from valkeyctl.agent.reconcile.health import HealthResult
+    from valkeyctl.agent.reconcile.leader import ReconcileContext, ReconcileHooks, ReconcileResult
+    from valkeyctl.agent.reconcile.replication import SentinelReconciler
+    from valkeyctl.agent.reconcile.routing import ClientRouter
+    from valkeyctl.kube.client import Api
+    from valkeyctl.kube.desired_state import DeclaredDataset
+
+SERVER_TIMEOUT_S = 2.0
+PEER_TIMEOUT_S = 0.5
+
+# ----------------------------------------------------------------------------------------------------------------------
+# What all topologies share.
+
+
+class LocalMember:
+    """The local server's monitor and files, and the connections that the agent's parts use."""
+
+    def __init__(self, environment: Environment, log: Log, query: PollQuery) -> None:
+        """Create the monitor, which polls the local server with `query`, without starting it."""
+        self._environment = environment
+        self.files = StoppedServerFiles(environment)
+        self.monitor = Watch(*environment.own_server, self.files.passwords, log, query)
+
+    def password(self) -> bytes:
+        """Return the password that the local server currently accepts."""
+        return self.files.passwords()[0]
+
+    def connect(self) -> client.Link:
+        """Return an authenticated connection to the local server. Raises OSError."""
+        return client.connected(*self._environment.own_server, self.files.passwords(), SERVER_TIMEOUT_S)
+
+    def connect_to(self, address: str, port: int) -> client.Link:
+        """Return an authenticated connection to another server of the instance. Raises OSError."""
+        passwords = self.files.passwords()
+        return client.connected(address, port, passwords, SERVER_TIMEOUT_S, secure=secure(self._environment))
+
+    def disk_error(self, state: ServerState) -> str:
+        """Return the disk error for which the local server refuses writes in `state`, or "" if there is none."""
+        # The RDB settings are in a file, so read them only if INFO reports an error.
+        return disk_trouble(state.facts) and disk_trouble(state.facts, snapshots=self.files.snapshots())
+
+    def api(self) -> Api:
+        """Return the Kubernetes API client, which is created on first use. Raises KubeError."""
+        return self._api
+
+    @cached_property
+    def _api(self) -> Api:
+        from valkeyctl.kube.client import connect
+
+        return connect(None, None)
+
+
+class Topology(Protocol):
+    """The topology-specific parts of an agent."""
+
+    local: LocalMember
+    gate: StartupGate
+
+    @property
+    def peers(self) -> PeerAddressBook:
+        """Return the addresses of the other members' agents."""
+        ...
+
+    def routes(self) -> Mapping[str, http.Route]:
+        """Return the HTTP routes other than the probes, by path."""
+        ...
+
+    def start(self, threads: Threads) -> None:
+        """Start the threads that handle failover and the preStop hook."""
+        ...
+
+    def reconcile_parts(self, runtime: Runtime) -> Mapping[str, Part]:
+        """Import and create the parts that reconcile through the API server, by thread name."""
+        ...
+
+
+def create_topology(environment: Environment, log: Log) -> Topology:
+    """Create the parts for the instance's topology. Raises OSError if the shared volume cannot be used."""
+    return (ClusterTopology if environment.architecture == CLUSTER else ReplicationTopology)(environment, log)
+
+
+def _peer_route(peer_api: PeerApi, status_for: Callable[[MemberStatus], MemberStatus]) -> http.Route:
+    """Return the peer API route, which verifies a peer's status and responds with `status_for(that status)`."""
+
+    def route(request: http.Request) -> http.Response:
+        if request.method != "POST":
+            return http.Response(405, b"method not allowed: use POST\n", {"Allow": "POST"})
+        try:
+            peer_status, nonce = peer_api.read_question(request)
+        except NotOurs as error:
+            return http.Response(403, f"{error}\n".encode())
+        try:
+            local_status = status_for(peer_status)
+        except (OSError, Unreadable) as error:
+            return http.Response(503, f"cannot read the member's status: {error}\n".encode())
+        return peer_api.answer(peer_status.member, nonce, local_status)
+
+    return route
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The `cluster` topology.
+
+
+class ClusterTopology:
+    """The `Topology` of a cluster member. The cluster bus handles failover, assisted by `Promotion`."""
+
+    def __init__(self, environment: Environment, log: Log) -> None:
+        self.local = local = LocalMember(environment, log, CLUSTER_LOOK)
+        monitor, files = local.monitor, local.files
+        self._status = ClusterStatusReporter(environment, monitor, files.tale, lambda: self.gate.held)
+        self._peer_api = PeerApi(environment, files.passwords)
+        self.peers = Peers(environment, self._peer_api, self._status.or_nothing, log)
+        self._upstream = Upstream(AppliedConfig(environment.run), monitor, local.connect_to, local.connect, log)
+        self._policy = ClusterStartPolicy(environment, self._status, self.peers, files.rules, self._upstream, log=log)
+        self.gate: StartupGate = StartupGate(environment, monitor, self._policy, log)
+        self._promotion = Promotion(monitor, self._status, self.peers, log, connect=local.connect, rules=files.rules)
+        self._last_copy = LastCopy(environment, monitor.look_again, local.api, log)
+        self._pre_stop = PreStop(
+            IpcChannel(environment.run / "handover"),
+            ClusterSwitchover(monitor, local.connect_to, log).to_best,
+            log,
+            wait=self._last_copy.wait,
+        )
+        monitor.listeners += [self.gate.on_poll, self._status.note, self._promotion.note, self._update_peer_addresses]
+        # Seed the peer addresses from the previous server's nodes.conf.
+        self.peers.read_table(files.node_table())
+
+    def routes(self) -> Mapping[str, http.Route]:
+        """Return the peer API and the HTTP preStop hook."""
+        return {peers.PATH: _peer_route(self._peer_api, self._status_for), "/may-end": self._last_copy.answer}
+
+    def start(self, threads: Threads) -> None:
+        """Start the threads that handle takeover and the preStop hook."""
+        threads.start_loop("upstream", 10.0, self._upstream.run)
+        threads.start_loop("takeover", 10.0, self._promotion.run)
+        threads.start_loop("prestop", 30.0, self._pre_stop.run)
+
+    def reconcile_parts(self, runtime: Runtime) -> Mapping[str, Part]:
+        """Import and create the reconcile loop."""
+        from valkeyctl.agent.reconcile.leader import Leader
+
+        return {"leader": Leader(runtime, self.local.api, cluster_hooks(runtime.environment))}
+
+    def _status_for(self, peer: MemberStatus) -> MemberStatus:
+        self._promotion.hint(peer)
+        return self._policy.status_for(self._status.fresh_for(peer), peer, self.gate.failsafe)
+
+    def _update_peer_addresses(self, state: ServerState) -> None:
+        if state.serving:
+            self.peers.read_table(state.nodes)
+
+
+def cluster_hooks(environment: Environment) -> ReconcileHooks[Any]:
+    """Return the reconcile hooks of a cluster. The planner is imported only once the Lease is held."""
+    from valkeyctl.agent.reconcile.health import check_cluster
+    from valkeyctl.agent.reconcile.leader import ReconcileHooks
+    from valkeyctl.kube.desired_cluster_state import read_declared
+
+    def heal_cluster(context: ReconcileContext[Any]) -> ReconcileResult:
+        from valkeyctl.agent.reconcile.heal import ClusterReconciler, heal
+
+        return heal(context, ClusterReconciler)
+
+    return ReconcileHooks(partial(check_cluster, environment), read_declared, heal_cluster, labels_own_pod=True)
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The `replica` and `failover` topologies.
+
+
+class ReplicationTopology:
+    """The `Topology` of a replication group's member, with manual, Lease or Sentinel failover."""
+
+    def __init__(self, environment: Environment, log: Log) -> None:
+        self._environment, self._log = environment, log
+        self.local = local = LocalMember(environment, log, DATASET_LOOK)
+        monitor = local.monitor
+        self._was_replica = False
+        self._router: ClientRouter | None = None
+        self._peer_api = PeerApi(environment, local.files.passwords)
+        self.peers = Peers(environment, self._peer_api, self._local_status, log)
+        self._desired = DesiredStateCache(environment, self.peers.addresses)
+        self._status = ReplicationStatusReporter(
+            environment,
+            monitor,
+            local.files.data,
+            held=lambda: self.gate.held,
+            primary=lambda: self._mode.primary,
+            member_at=self._desired.member_at,
+        )
+        self._switchover = ReplicationSwitchover(
+            monitor, local.connect, self._connect_to_member, self._desired.member_at, log
+        )
+        self._sentinel_mode = self._create_sentinel_mode() if environment.architecture == FAILOVER else None
+        lease_s = environment.automatic_failover_s if environment.architecture == REPLICA else None
+        self._lease_mode = None if lease_s is None else self._create_lease_mode(lease_s)
+        self._mode: FailoverMode = (
+            self._sentinel_mode
+            or self._lease_mode
+            or ManualMode(lambda: self._desired.declared, lambda: self._was_replica, self._switchover.to_best)
+        )
+        policy = ReplicationStartPolicy(environment, self._mode, self._status, self.peers, lambda: self._desired.others)
+        self.gate: StartupGate = StartupGate(environment, monitor, policy, log)
+        self._pre_stop = PreStop(
+            IpcChannel(environment.run / "handover"),
+            self._switch_over,
+            log,
+            wait=LastCopy(environment, monitor.look_again, local.api, log).wait,
+            before=self._before_switchover,
+            after=self._after_switchover,
+        )
+        monitor.listeners += [self.gate.on_poll, self._status.note, self._track_role]
+        if self._lease_mode is not None:
+            monitor.listeners.append(self._lease_mode.listen)
+
+    def routes(self) -> Mapping[str, http.Route]:
+        """Return the peer API, including the routes of Lease failover."""
+        lease_routes = {} if self._lease_mode is None else self._lease_mode.paths
+        return {peers.PATH: _peer_route(self._peer_api, self._status.fresh_for), **lease_routes}
+
+    def start(self, threads: Threads) -> None:
+        """Start the threads that handle failover, the preStop hook and the ACL users of replicas and Sentinels."""
+        env, local = self._environment, self.local
+        replication_user = ReplicationUserSync(env, local.monitor, self._desired.member_at, local.connect_to, self._log)
+        loops: dict[str, Loop] = {
+            "failover": self._mode.run,
+            "prestop": self._pre_stop.run,
+            "replication-user": replication_user.run,
+        }
+        if self._sentinel_mode is not None:
+            loops["sentinel-user"] = SentinelUserSync(env, local.connect, self._sentinel_mode.all_answer, self._log).run
+        for name, loop in loops.items():
+            threads.start_loop(name, 30.0, loop)
+
+    def reconcile_parts(self, runtime: Runtime) -> Mapping[str, Part]:
+        """Import and create the client routing loop and the reconcile loop."""
+        from valkeyctl.agent.reconcile.leader import Leader, ReconcileHooks
+        from valkeyctl.agent.reconcile.routing import ClientRouter
+
+        self._router = ClientRouter(
+            runtime, self._desired, self.peers, self.local.api, self._mode, connect=self.local.connect
+        )
+        hooks = ReconcileHooks(self._check_health, self._read_desired_state, self._heal, labels_own_pod=False)
+        return {"routing": self._router, "leader": Leader(runtime, self.local.api, hooks)}
+
+    # The failover modes.
+
+    def _create_sentinel_mode(self) -> SentinelMode:
+        from valkeyctl.agent.failover.sentinel import Parts, SentinelMode
+
+        env, monitor = self._environment, self.local.monitor
+        through_sentinels = SentinelSwitchover(
+            monitor,
+            self._desired.member_at,
+            self._log,
+            reconcile=self._switch_over_through_sentinels,
+            reported_primary=lambda: self._desired.named_by(mode.ask()),
+        )
+
+        def switch_over(deadline: float) -> str:
+            """Bypass Sentinels that no longer monitor the group, so that a teardown does not register it again."""
+            return (through_sentinels if mode.decides else self._switchover).to_best(deadline)
+
+        parts = Parts(env, monitor, self._status, self.peers, self._desired, self._log, self.local.connect)
+        mode = SentinelMode(parts, switch_over)
+        return mode
+
+    def _switch_over_through_sentinels(self, target: Member, timeout_s: float, check: Callable[[], None]) -> None:
+        state = self._desired.declared
+        if state is not None:
+            self._sentinel_reconciler.reconcile(
+                state, self._endpoints, wanted=target, deadline_s=timeout_s, progress=lambda _: None, may_go_on=check
+            )
+
+    def _endpoints(self) -> dict[Member, Endpoint]:
+        """Return the endpoints of the members in the spec whose IP address is known."""
+        endpoints = map(self._endpoint_of, self._desired.members)
+        return {endpoint.member: endpoint for endpoint in endpoints if endpoint.address}
+
+    def _endpoint_of(self, member: Member) -> Endpoint:
+        """Return a member's endpoint: the host name for servers, and the IP address, if known, for agents."""
+        env = self._environment
+        address = env.address if member == env.member else self.peers.addresses().get(member, "")
+        return Endpoint(member, pod_name(env.instance, member), env.host_of(member), address, env.client_port)
+
+    @cached_property
+    def _sentinel_reconciler(self) -> SentinelReconciler:
+        from valkeyctl.agent.reconcile.replication import SentinelReconciler
+
+        return SentinelReconciler(self._environment, self.local.password, lambda: self._mode.primary)
+
+    def _create_lease_mode(self, duration_s: float) -> LeaseFailover:
+        from valkeyctl.agent.failover.lease.runner import LeaseFailover
+
+        env, local = self._environment, self.local
+
+        def spec() -> ReplicationSpec | None:
+            state = self._desired.declared
+            if state is None:
+                return None
+            return ReplicationSpec(
+                env.instance,
+                state.replicas,
+                primary=state.primary,
+                formed=state.formed,
+                persistent=state.persistent,
+                empty=self._desired.empty,
+            )
+
+        def is_disabled() -> bool:
+            state = self._desired.declared
+            return state is not None and (state.automatic_failover_s is None or state.architecture != REPLICA)
+
+        return LeaseFailover(
+            env,
+            self._log,
+            duration_s=int(duration_s),
+            watch=local.monitor,
+            held=lambda: self.gate.held,
+            connect=local.connect,
+            passwords=local.files.passwords,
+            addresses=self.peers.addresses,
+            endpoint_of=self._endpoint_of,
+            declared=spec,
+            stands_still=is_disabled,
+            disk_trouble=local.disk_error,
+            loaded=lambda: self._status.loaded,
+            api=local.api,
+            on_change=local.monitor.poke,
+        )
+
+    # The local status and the preStop hook.
+
+    def _local_status(self) -> MemberStatus:
+        return self._status.or_nothing()
+
+    def _track_role(self, state: ServerState) -> None:
+        live = of_dataset(state)
+        if live is not None:
+            upstream = live.upstream
+            self._was_replica = upstream is not None and self._desired.member_at(upstream.host) is not None
+
+    def _connect_to_member(self, member: Member) -> client.Link:
+        address = self.peers.addresses().get(member)
+        if address is None:
+            raise ConnectionError(f"the address of {member} is unknown")
+        return self.local.connect_to(address, self._environment.client_port)
+
+    def _before_switchover(self) -> None:
+        self._status.wants_to_stop = True
+
+    def _switch_over(self, deadline: float) -> str:
+        if holds_writes(self.local.connect):
+            self._mode.rest()
+            return "switchover skipped: CLIENT PAUSE is in effect because all members are about to stop"
+        return self._mode.hand_over(deadline)
+
+    def _after_switchover(self) -> None:
+        if self._router is not None:
+            self._router.route_to_new_primary()
+
+    # The reconcile hooks.
+
+    def _check_health(self, state: ServerState, members: Collection[Member]) -> HealthResult:
+        from valkeyctl.agent.reconcile.health import check_replication
+
+        sentinel_problems = () if self._sentinel_mode is None else self._sentinel_mode.troubles
+        return check_replication(
+            self._environment,
+            state,
+            members or self._desired.members,
+            member_at=self._desired.member_at,
+            primary=self._mode.primary,
+            other_problems=sentinel_problems + (() if self._router is None else self._router.problems),
+        )
+
+    def _read_desired_state(self, api: Api, namespace: str, instance: str) -> DeclaredDataset | None:
+        from valkeyctl.kube.desired_state import read_declared_dataset
+        from valkeyctl.kube.status import read_status
+
+        state = read_declared_dataset(api, namespace, instance)
+        self._desired.learn(state)
+        status = read_status(api, namespace, instance)
+        self._desired.empty = status is not None and status.empty
+        return state
+
+    def _heal(self, context: ReconcileContext[DeclaredDataset]) -> ReconcileResult:
+        from valkeyctl.agent.reconcile.replication import FailoverHooks, heal_replication
+
+        sentinel_mode, has_lease = self._sentinel_mode, self._lease_mode is not None
+        hooks = FailoverHooks(
+            primary=lambda: self._mode.primary,
+            refresh_primary=self._refresh_primary,
+            selects_primary=lambda: has_lease if sentinel_mode is None else sentinel_mode.decides,
+            changes_roles=has_lease,
+            unfenced=isinstance(self._mode, ManualMode),
+            required_offsets=self._required_offsets,
+            sentinels=None if sentinel_mode is None else self._sentinel_reconciler,
+        )
+        return heal_replication(context, hooks)
+
+    def _refresh_primary(self) -> Member | None:
+        if self._sentinel_mode is not None and self._sentinel_mode.ask().failing_over:
+            return None
+        return self._mode.primary
+
+    def _required_offsets(self) -> Mapping[str, int]:
+        statuses = (self._local_status(), *self.peers.ask(self._desired.others, PEER_TIMEOUT_S).values())
+        return {
+            status.data.replication_id: status.data.offset or 0 for status in statuses if status.data.kind in AOF_KINDS
+        }
