@@ -6,9 +6,11 @@ import sys
 
 from valkeyctl.cli.main import app
 
+_WRITE_ERRORS = (errno.EPIPE, errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF)
+
 
 def main() -> None:
-    """Run the CLI. Exit with status 2 on an OSError, such as when the output cannot be written."""
+    """Run the CLI. Exit with status 2 on an OSError, because `--exit-code` reserves 1 for an unhealthy instance."""
     try:
         try:
             app(prog_name="valkeyctl")
@@ -16,12 +18,19 @@ def main() -> None:
             # Unlike `sys.stdout.flush()`, this also works if standard output is closed (`>&-`).
             print(end="", flush=True)  # noqa: T201 - writes nothing
     except OSError as error:
-        # Otherwise Python flushes the remaining output again at exit, and prints another error.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        # A closed pipe, as with `| head`, needs no message.
-        if error.errno != errno.EPIPE:
-            sys.stderr.write(f"error: the output can't be written: {error.strerror}\n")
+        if error.errno in _WRITE_ERRORS and error.filename is None:
+            _handle_output_error(error)
+        else:
+            sys.stderr.write(f"error: {error}\n")
         raise SystemExit(2) from None
+
+
+def _handle_output_error(error: OSError) -> None:
+    # Otherwise Python flushes the remaining output again at exit, and prints another error.
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+    # A closed pipe, as with `| head`, needs no message.
+    if error.errno != errno.EPIPE:
+        sys.stderr.write(f"error: cannot write to standard output: {error.strerror}\n")
 
 
 if __name__ == "__main__":

@@ -205,6 +205,7 @@ class Scene:
         self.declare(config)
         self.keep(self.password)
         for place in self.places:
+            self.fake.put(f"/api/v1/namespaces/{NAMESPACE}/pods/{place.environment.pod}", {"metadata": {}})
             for name, text in self.data.items():
                 (place.folder / "config" / name).write_text(text)
             (place.folder / "password").write_bytes(self.password)

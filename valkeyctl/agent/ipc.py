@@ -14,7 +14,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from valkeyctl.agent.config.files import read_shared
+from valkeyctl.agent.config.files import read_shared, replace_file
 
 _REVOKED = "-"
 
@@ -63,9 +63,7 @@ class IpcChannel:
             self._write(_REVOKED + token)
 
     def _write(self, line: str) -> None:
-        temporary = self._folder / "permit.new"
-        temporary.write_text(f"{line}\n")
-        temporary.replace(self._folder / "permit")
+        replace_file(self._folder / "permit", f"{line}\n".encode())
 
     def still(self, beat: Callable[[], None]) -> Callable[[], None]:
         """Return a heartbeat for a slow request, which calls `beat` and signals the script to keep waiting."""

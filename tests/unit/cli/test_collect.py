@@ -431,7 +431,7 @@ def test_a_full_disk_is_told_without_a_traceback(fake: FakeApi, tmp_path: Path, 
     command = [sys.executable, "-m", "valkeyctl", "status", "--kubeconfig", str(path), "-n", "valkey", *arguments]
     with Path("/dev/full").open("w") as full:
         done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, check=False)
-    assert (done.returncode, done.stderr) == (2, "error: the output can't be written: No space left on device\n")
+    assert (done.returncode, done.stderr) == (2, "error: cannot write to standard output: No space left on device\n")
 
 
 def test_nothing_found_is_said(fake: FakeApi, tmp_path: Path) -> None:

@@ -185,7 +185,9 @@ def replace_file(path: Path, content: bytes, *, durable: bool = False) -> None:
     `durable` calls fsync first, because a power loss could otherwise leave an empty file under the new name.
     """
     temporary = path.with_name(f".{path.name}.new")
-    handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+    # The server container can write this volume. Always create a new file, so that a planted link is never followed.
+    temporary.unlink(missing_ok=True)
+    handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
     with os.fdopen(handle, "wb") as file:
         file.write(content)
         if durable:

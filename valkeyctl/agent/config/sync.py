@@ -15,6 +15,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from http import HTTPStatus
 from typing import Any
 
 from valkeyctl.agent.client import ErrorReply, Link, MalformedReply, connected, fields_of
@@ -36,9 +37,9 @@ from valkeyctl.agent.config.live import (
 from valkeyctl.agent.peers import secure
 from valkeyctl.agent.runtime import Runtime
 from valkeyctl.dataplane.info import differing
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.model import Member, pod_name
 from valkeyctl.kube.client import Api, Follow, connect, path_of
-from valkeyctl.kube.errors import KubeError
+from valkeyctl.kube.errors import ApiForbidden, KubeError
 from valkeyctl.kube.labels import CLUSTER, REFUSED_REASON, config_name
 from valkeyctl.kube.status import WARNING, record
 
@@ -370,20 +371,34 @@ class ConfigSync:
         known = self._runtime.peers.addresses()
         addresses = {member: where for member, where in known.items() if (member, where) not in confirmed}
 
-        def takes(address: str) -> bool:
+        def is_settled(member: Member, address: str) -> bool:
             try:
                 target, handshake = (address, self._environment.client_port), secure(self._environment)
                 connected(*target, (password,), CONFIRM_S, secure=handshake).close()
             except (OSError, MalformedReply):
-                return False
+                return self._is_removed(member)
             return True
 
         if not addresses:
             return ()
         with ThreadPoolExecutor(max_workers=8) as pool:
-            results = list(pool.map(takes, addresses.values()))
+            results = list(pool.map(is_settled, addresses, addresses.values()))
         confirmed.update(pair for pair, accepted in zip(addresses.items(), results, strict=True) if accepted)
         return [str(member) for member, accepted in zip(addresses, results, strict=True) if not accepted]
+
+    def _is_removed(self, member: Member) -> bool:
+        """Return whether the member's Pod is gone, as after a scale-in. The agent still knows its last address.
+
+        A Pod that is recreated starts with the new password, so it does not need the old one either.
+        """
+        env = self._environment
+        path = path_of("v1", "pods", env.namespace, pod_name(env.instance, member))
+        try:
+            return self._api is not None and self._api.hasty(CONFIRM_S).find(path) is None
+        except ApiForbidden as error:  # The agent's Role names only the Pods in the spec.
+            return error.status == HTTPStatus.FORBIDDEN
+        except KubeError:
+            return False
 
     # --- Logs and Events -----------------------------------------------------------------------------------------
 

@@ -62,3 +62,11 @@ def test_after_a_restart_of_its_node_a_pod_has_its_own_settings_and_not_those_of
     assert "failover" not in text
     assert "name-of-9.1" not in text
     assert not any(b"secret" in file.read_bytes() for file in (tmp_path / "run-kept").iterdir())
+
+
+def test_a_symlink_at_the_temporary_path_is_not_followed(tmp_path: Path, token: Path) -> None:
+    environment = place(tmp_path)
+    (environment.run / ".valkey.conf.new").symlink_to(token)
+    render.write(environment)
+    assert token.read_text() == TOKEN
+    assert not (environment.run / "valkey.conf").is_symlink()
