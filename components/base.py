@@ -170,6 +170,26 @@ class ValkeyInstance(pulumi.ComponentResource):
             opts=ResourceOptions(parent=self, depends_on=opts.depends_on if opts else None),
         )
 
+    def _desired_state(self) -> dict[str, Any]:
+        """Return the inputs that `SlotAssignment` and `PrimaryAssignment` share. Each is a field of `Declaration`."""
+        args = self._settings
+        return {
+            "owner": self._owner,
+            "namespace": args.namespace,
+            "instance": self._instance,
+            "replicas": args.replicas,
+            "port": CLIENT_PORT,
+            "credentials": self._credentials,
+            "timeout_s": args.timeout_s,
+            "allow_data_loss": args.allow_data_loss,
+            "persistent": keeps_data(args),
+            "heal": args.agent.heal,
+            "settings": settings_input(args),
+            "workload_revision": self._revision(),
+            "version": version_label(args.server_image),
+            "paused": args.paused,
+        }
+
     def _certified(self) -> tls.Certified:
         """Return the DNS names that the TLS certificate must cover (Pods) and should cover (Services)."""
         names = self._names

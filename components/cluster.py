@@ -8,14 +8,12 @@ from typing import Any
 import pulumi
 from pulumi import ResourceOptions
 
-from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.kube.labels import CLUSTER
 from valkeyctl.providers import Preflight, ShardGuard, SlotAssignment
 
 from .args.cluster import ClusterArgs
 from .base import ValkeyInstance
-from .config.render import keeps_data, node_timeout_ms, settings_input
-from .config.versions import version_label
+from .config.render import node_timeout_ms
 from .manifests.rbac import Rule
 from .manifests.rbac import rules as agent_rules
 
@@ -101,28 +99,15 @@ class ValkeyCluster(ValkeyInstance):
         return SlotAssignment(
             self._instance,
             connection=self._access.connection,
-            owner=self._owner,
-            namespace=args.namespace,
-            instance=self._instance,
+            **self._desired_state(),
             shards=args.shards,
-            replicas=args.replicas,
             slots=self._slots(),
-            port=CLIENT_PORT,
-            credentials=self._credentials,
-            timeout_s=args.timeout_s,
-            allow_data_loss=args.allow_data_loss,
             node_timeout_ms=node_timeout_ms(args),
-            persistent=keeps_data(args),
             takeover_after_s=args.takeover.after_s if args.takeover else None,
-            heal=args.agent.heal,
             migration=args.migration.model_dump(),
-            settings=settings_input(args),
-            workload_revision=self._revision(),
-            version=version_label(args.server_image),
             primary_ordinals={str(shard): ordinal for shard, ordinal in args.primary_ordinals.items()} or None,
             spread_primaries=args.spread_primaries,
             prefer_ordinal_zero=args.spread_primaries and args.prefer_ordinal_zero,
             parallel_shards=args.rollout.max_parallel_shards,
-            paused=args.paused,
             opts=self._below(prepare, *shards),
         )

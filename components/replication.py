@@ -10,7 +10,6 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 from pulumi import Alias, ResourceOptions
 
-from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.dataplane.sentinel.model import OPERATOR_KEY, SENTINEL, SENTINEL_PORT
 from valkeyctl.kube.labels import FAILOVER, REPLICA, monitored_name, sentinel_host
 from valkeyctl.providers import Preflight, PrimaryAssignment
@@ -20,8 +19,6 @@ from .args.replication import FailoverArgs, ReplicaArgs
 from .args.scheduling import own_or
 from .args.sentinel import SentinelArgs, quorum_problems
 from .base import ValkeyInstance, component_type
-from .config.render import keeps_data, settings_input
-from .config.versions import version_label
 from .manifests.metadata import NO_WAIT
 from .manifests.network import role_spec
 from .manifests.rbac import Rule, dataset_rules
@@ -135,25 +132,12 @@ class ValkeyDataset(ValkeyInstance):
         return PrimaryAssignment(
             self._instance,
             connection=self._access.connection,
-            owner=self._owner,
-            namespace=args.namespace,
-            instance=self._instance,
+            **self._desired_state(),
             architecture=self._architecture,
-            replicas=args.replicas,
-            port=CLIENT_PORT,
-            credentials=self._credentials,
-            timeout_s=args.timeout_s,
-            allow_data_loss=args.allow_data_loss,
-            persistent=keeps_data(args),
-            heal=args.agent.heal,
-            settings=settings_input(args),
-            workload_revision=self._revision(),
-            version=version_label(args.server_image),
             primary_ordinal=args.primary,
             handover={"to": str(handover.to), "token": handover.token} if handover else None,
             automatic_failover_s=args.lease_duration_s,
             sentinel=self._sentinel(),
-            paused=args.paused,
             opts=self._below(prepare, *after),
         )
 

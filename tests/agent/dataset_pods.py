@@ -20,14 +20,14 @@ import valkey
 from components.manifests.rbac import Rule, dataset_rules
 from tests.agent.pods import CHECKOUT, NAMESPACE, PASSWORD, Pod, Pods, eventually
 from tests.dataplane.servers import PORT, new_address
+from tests.desired_states import group_state
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.client import Link, connected
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.apply import converge
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.kube.client import Api, connect, path_of
-from valkeyctl.kube.desired_cluster_state import write_declared_dataset
-from valkeyctl.kube.desired_state import KEY, DeclaredDataset, render_declared_dataset
+from valkeyctl.kube.desired_state import KEY, DesiredState, render_desired_state, write_desired_state
 from valkeyctl.kube.endpointslices import ensure_endpoints, members_in, slice_path, wanted, write_endpoints
 from valkeyctl.kube.errors import ApiConflict
 from valkeyctl.kube.labels import ROLE_LABEL, primary_service_name, replicas_service_name
@@ -95,7 +95,7 @@ class DatasetPods(Pods):
     with the primary.
     """
 
-    declared: DeclaredDataset = field(default_factory=lambda: DeclaredDataset(OWNER, INSTANCE, "replica", 2))
+    declared: DesiredState = field(default_factory=lambda: group_state(OWNER, INSTANCE, "replica", 2))
     more: Mapping[str, str] = field(default_factory=dict[str, str])
     fake: FakeApi = field(default_factory=FakeApi)
     also: Callable[[Member], None] = lambda _primary: None
@@ -134,11 +134,11 @@ class DatasetPods(Pods):
         self.fake.put(f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/{INSTANCE}-s0", workload)
         self.declare(self.declared)
 
-    def declare(self, declared: DeclaredDataset) -> None:
+    def declare(self, declared: DesiredState) -> None:
         """Publish the desired state to the API server and to the file that simulates its ConfigMap mount."""
         self.declared = declared
-        write_declared_dataset(self.api, NAMESPACE, declared)
-        (self.root / KEY).write_text(render_declared_dataset(declared))
+        write_desired_state(self.api, NAMESPACE, declared)
+        (self.root / KEY).write_text(render_desired_state(declared))
 
     def start(self) -> None:
         """Start all Pods, and wait until their startup probes pass."""
@@ -187,7 +187,7 @@ class DatasetPods(Pods):
     def up(self, *, deadline_s: float = 60) -> ReplicationView:
         """Simulate `pulumi up`: take the lock, reconcile, and publish the status and the EndpointSlices."""
         with hold(self.api, NAMESPACE, INSTANCE, owner=OWNER, purpose="up of test") as lease:
-            write_declared_dataset(self.api, NAMESPACE, self.declared)
+            write_desired_state(self.api, NAMESPACE, self.declared)
             spec = self.data_spec
             view = converge(
                 spec, self.directory, self.dialer, deadline_s=deadline_s, progress=print, may_go_on=lease.check
@@ -332,7 +332,7 @@ def _retry_on_disconnect(talk: Callable[[], Answer]) -> Answer:
     return talk()
 
 
-def pods_of(line: str, declared: DeclaredDataset, **settings: str) -> DatasetPods:
+def pods_of(line: str, declared: DesiredState, **settings: str) -> DatasetPods:
     """Create the Pods for a desired state, without starting them. `settings` are server settings, with _ for -."""
     spec = ReplicationSpec(INSTANCE, declared.replicas)
     return DatasetPods(

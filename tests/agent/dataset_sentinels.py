@@ -16,6 +16,7 @@ from tests.agent.dataset_pods import INSTANCE, OWNER, DatasetPods, eventually
 from tests.agent.pods import GUARD, NAMESPACE
 from tests.dataplane.sentinels import MEMORY
 from tests.dataplane.servers import PORT, binary, new_address
+from tests.desired_states import group_state
 from valkeyctl.agent.env import read_environment
 from valkeyctl.agent.failover import sentinel_client
 from valkeyctl.agent.failover.sentinel_client import SentinelAddresses
@@ -23,7 +24,7 @@ from valkeyctl.agent.reconcile.replication import SentinelReconciler
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.sentinel.model import OPERATOR
-from valkeyctl.kube.desired_state import DeclaredDataset, DeclaredSentinels
+from valkeyctl.kube.desired_state import SentinelConfig
 from valkeyctl.kube.labels import monitored_name
 
 SENTINEL_PORT = 26379
@@ -140,14 +141,21 @@ def watched(
     """Start and reconcile a `failover` instance with three Sentinels, and yield its Pods and the Sentinels."""
     addresses = [new_address() for _ in range(3)]
     at = tuple(Address(address, SENTINEL_PORT) for address in addresses)
-    declared = DeclaredDataset(
+    declared = group_state(
         OWNER,
         INSTANCE,
         "failover",
         replicas,
         port=PORT,
         persistent=persistent,
-        sentinels=DeclaredSentinels(NAME, at, 2, down_after_ms, failover_timeout_ms, 1),
+        sentinel=SentinelConfig(
+            name=NAME,
+            hosts=tuple(map(str, at)),
+            replicas=len(at),
+            quorum=2,
+            down_after_ms=down_after_ms,
+            failover_timeout_ms=failover_timeout_ms,
+        ),
     )
     by_name = {name.replace("_", "-"): value for name, value in settings.items()}
     root = Path(mkdtemp(prefix="valkey-pods-", dir=MEMORY))

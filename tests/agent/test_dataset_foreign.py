@@ -9,14 +9,14 @@ import pytest
 from tests.agent.dataset_pods import FIRST, INSTANCE, OWNER, SECOND, DatasetPods, eventually, pods_of
 from tests.agent.pods import NAMESPACE, PASSWORD
 from tests.dataplane.servers import Server, new_address
-from valkeyctl.kube.desired_state import DeclaredDataset
+from tests.desired_states import group_state
 
 USER = f"_replica.{INSTANCE}.{NAMESPACE}"
 
 
 @pytest.fixture
 def pods() -> Iterator[DatasetPods]:
-    with pods_of("9.1", DeclaredDataset(OWNER, INSTANCE, "replica", 1)) as pods:
+    with pods_of("9.1", group_state(OWNER, INSTANCE, "replica", 1)) as pods:
         pods.start()
         pods.up()
         eventually(lambda: pods.settled(FIRST), pods)

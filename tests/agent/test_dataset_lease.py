@@ -24,12 +24,12 @@ from tests.agent.pods import NAMESPACE
 from tests.agent.test_handover import hook
 from tests.core import core_on
 from tests.dataplane.servers import PORT
+from tests.desired_states import group_state
 from tests.timeouts import TIMEOUT_S
-from valkeyctl.kube.desired_state import DeclaredDataset
 from valkeyctl.kube.primary_lease import appoint, give_up, wish_for
 
 BY_LEASE_S = 5
-BY_LEASE = DeclaredDataset(OWNER, INSTANCE, "replica", 2, port=PORT, automatic_failover_s=BY_LEASE_S)
+BY_LEASE = group_state(OWNER, INSTANCE, "replica", 2, port=PORT, automatic_failover_s=BY_LEASE_S)
 EVERYBODY = (FIRST, SECOND, THIRD)
 LOG = {"appendonly": "yes", "appendfsync": "always"}
 

@@ -7,10 +7,10 @@ import time
 import pytest
 
 from tests.agent.dataset_pods import FIRST, INSTANCE, OWNER, eventually, pods_of
+from tests.desired_states import group_state
 from valkeyctl.agent.main import CONFIG_SYNC_DELAY_S
-from valkeyctl.kube.desired_state import DeclaredDataset
 
-ALONE = DeclaredDataset(OWNER, INSTANCE, "replica", 0, persistent=True)
+ALONE = group_state(OWNER, INSTANCE, "replica", 0, persistent=True)
 
 
 @pytest.mark.parametrize(("before", "after"), [("no", "yes"), ("yes", "no")], ids=["a snapshot", "a log"])

@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from valkeyctl.agent.reconcile.replication import SentinelReconciler
     from valkeyctl.agent.reconcile.routing import ClientRouter
     from valkeyctl.kube.client import Api
-    from valkeyctl.kube.desired_state import DeclaredDataset
+    from valkeyctl.kube.desired_state import DesiredState
 
 SERVER_TIMEOUT_S = 2.0
 PEER_TIMEOUT_S = 0.5
@@ -201,14 +201,14 @@ def cluster_hooks(environment: Environment) -> ReconcileHooks[Any]:
     """Return the reconcile hooks of a cluster. The planner is imported only once the Lease is held."""
     from valkeyctl.agent.reconcile.health import check_cluster
     from valkeyctl.agent.reconcile.leader import ReconcileHooks
-    from valkeyctl.kube.desired_cluster_state import read_declared
+    from valkeyctl.kube.desired_state import read_desired_state
 
     def heal_cluster(context: ReconcileContext[Any]) -> ReconcileResult:
         from valkeyctl.agent.reconcile.heal import ClusterReconciler, heal
 
         return heal(context, ClusterReconciler)
 
-    return ReconcileHooks(partial(check_cluster, environment), read_declared, heal_cluster, labels_own_pod=True)
+    return ReconcileHooks(partial(check_cluster, environment), read_desired_state, heal_cluster, labels_own_pod=True)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -421,17 +421,17 @@ class ReplicationTopology:
             other_problems=sentinel_problems + (() if self._router is None else self._router.problems),
         )
 
-    def _read_desired_state(self, api: Api, namespace: str, instance: str) -> DeclaredDataset | None:
-        from valkeyctl.kube.desired_state import read_declared_dataset
+    def _read_desired_state(self, api: Api, namespace: str, instance: str) -> DesiredState | None:
+        from valkeyctl.kube.desired_state import read_desired_state
         from valkeyctl.kube.status import read_status
 
-        state = read_declared_dataset(api, namespace, instance)
+        state = read_desired_state(api, namespace, instance)
         self._desired.learn(state)
         status = read_status(api, namespace, instance)
         self._desired.empty = status is not None and status.empty
         return state
 
-    def _heal(self, context: ReconcileContext[DeclaredDataset]) -> ReconcileResult:
+    def _heal(self, context: ReconcileContext[DesiredState]) -> ReconcileResult:
         from valkeyctl.agent.reconcile.replication import FailoverHooks, heal_replication
 
         sentinel_mode, has_lease = self._sentinel_mode, self._lease_mode is not None

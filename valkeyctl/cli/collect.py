@@ -16,18 +16,17 @@ from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import upgraded_first
 from valkeyctl.dataplane.errors import InvalidSlots, ValkeyctlError, WaitReason
-from valkeyctl.dataplane.model import Member, Spec, so_many
+from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Member, Spec, so_many
 from valkeyctl.dataplane.plan import PlanLine, lines_of
 from valkeyctl.dataplane.pool import PATIENT_TIMEOUT_S
 from valkeyctl.dataplane.replication.conditions import DatasetReport
 from valkeyctl.dataplane.sentinel.model import Sentinel
-from valkeyctl.dataplane.slots import Layout, parse_layout, planned_layout
+from valkeyctl.dataplane.slots import Layout, planned_layout
 from valkeyctl.dataplane.view import Condition, NodeView, Phase, Role, Status, View
 from valkeyctl.kube.client import Api, Object, path_of
-from valkeyctl.kube.desired_cluster_state import read_declared
-from valkeyctl.kube.desired_state import DeclaredUnreadable
+from valkeyctl.kube.desired_state import DesiredState, read_desired_state
 from valkeyctl.kube.discovery import Directory
-from valkeyctl.kube.errors import ApiForbidden, KubeError
+from valkeyctl.kube.errors import ApiForbidden, DesiredStateError, KubeError
 from valkeyctl.kube.labels import (
     CLUSTER,
     COMPONENT_LABEL,
@@ -52,7 +51,7 @@ from valkeyctl.kube.pod_diagnosis import (
 from valkeyctl.kube.pods import PodFacts, on_lost_nodes, pod_facts
 from valkeyctl.kube.portforward import dialer_for
 from valkeyctl.kube.secrets import mounted_password, read_credentials
-from valkeyctl.kube.status import Declared, InstanceStatus, parse_status
+from valkeyctl.kube.status import InstanceStatus, parse_status
 from valkeyctl.kube.workloads import paused_condition, read_nodes, running_pods, with_orphans, zones_of
 
 _MAX_PARALLEL = 4
@@ -102,7 +101,7 @@ class Found:
     namespace: str
     instance: str
     status: InstanceStatus | None
-    declared: Declared
+    declared: DesiredState
     architecture: str = CLUSTER
     owner: str = ""
 
@@ -233,10 +232,10 @@ def _replication_group(api: Api, found: Found, transport: str) -> Overview:
 def _desired_spec(api: Api, found: Found) -> Spec | None:
     """Read the desired-state ConfigMap's spec, which has more detail than the status. None if missing or unreadable."""
     try:
-        desired = read_declared(api, found.namespace, found.instance)
-    except DeclaredUnreadable:
+        desired = read_desired_state(api, found.namespace, found.instance)
+    except DesiredStateError:
         return None
-    return None if desired is None else desired.spec
+    return None if desired is None or desired.cluster is None else desired.spec
 
 
 def _unreachable(found: Found, busy: str, error: ValkeyctlError, facts: Sequence[PodFacts] = ()) -> Overview:
@@ -372,18 +371,20 @@ def _is_status(item: Object) -> bool:
     return bool(item["metadata"]["name"] == status_name(_key(item)[1]))
 
 
-def _declared(status: InstanceStatus | None, workloads: Sequence[Object] = ()) -> Declared:
+def _declared(status: InstanceStatus | None, workloads: Sequence[Object] = ()) -> DesiredState:
     # Prefer the mounted Secret. Agents can write the status, so a compromised one could have any Secret sent to it.
     mounted = mounted_password(workloads)
     if status is not None and status.declared is not None:
         return replace(status.declared, credentials=mounted) if mounted else status.declared
     replicas = max((int((w.get("spec") or {}).get("replicas") or 1) for w in workloads), default=1) - 1
-    return Declared(max(len(workloads), 1), replicas, credentials=mounted)
+    return DesiredState(
+        shards=min(max(len(workloads), 1), MAX_SHARDS), replicas=min(replicas, MAX_REPLICAS), credentials=mounted
+    )
 
 
-def _layout(declared: Declared) -> Layout:
+def _layout(declared: DesiredState) -> Layout:
     with suppress(InvalidSlots, ValueError):
-        layout = parse_layout({int(key.removeprefix("s")): slots for key, slots in declared.layout.items()})
+        layout = declared.layout
         if len(layout) == declared.shards:
             return layout
     return planned_layout(declared.shards)

@@ -13,17 +13,18 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec, ServerView
 from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelView
 from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.view import Absent, Role
+from valkeyctl.kube.desired_state import DesiredState, Members
 from valkeyctl.kube.discovery import Directory, SentinelDirectory
 from valkeyctl.kube.pod_diagnosis import remarks, why_silent
 from valkeyctl.kube.pods import PodFacts, sentinel_facts
 from valkeyctl.kube.portforward import dialer_for
-from valkeyctl.kube.replication import Members, ReplicationObservation, look_at, side_of, watch_in_status
+from valkeyctl.kube.replication import ReplicationObservation, look_at, side_of, watch_in_status
 from valkeyctl.kube.secrets import read_credentials
-from valkeyctl.kube.status import Declared, InstanceStatus, recorded_primary
+from valkeyctl.kube.status import InstanceStatus, recorded_primary
 
 
 def look_with_a_kubeconfig(
-    directory: Directory, declared: Declared, status: InstanceStatus | None, transport: str
+    directory: Directory, declared: DesiredState, status: InstanceStatus | None, transport: str
 ) -> ReplicationObservation:
     """Observe a replication group once, using the summary of its desired state from the status ConfigMap.
 
@@ -38,7 +39,7 @@ def look_with_a_kubeconfig(
         persistent=declared.persistent,
         empty=bool(status and status.empty),
     )
-    watch = watch_in_status(declared.sentinel, namespace, instance)
+    watch = watch_in_status(declared.watch, namespace, instance)
     members = Members(namespace, instance, declared.replicas, declared.port)
     return look_at(
         spec,

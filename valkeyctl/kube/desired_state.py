@@ -1,134 +1,186 @@
-"""The desired-state ConfigMap, `<instance>-declared`: its envelope, and its schema for a replication group."""
+"""The desired state of an instance of any topology, and the ConfigMap `<instance>-declared` that stores it.
+
+Only `pulumi up` writes the ConfigMap, while holding the reconcile Lease and before changing Valkey. If `pulumi up` is
+killed, the agents therefore continue toward the same goal. The status ConfigMap has a copy for `valkeyctl status`.
+
+To add a spec key that agents use, add a field to the args model, pass it in the component, and add a field with a
+default here. Serialization, validation of types, the dynamic resource's inputs and its diff follow from that field.
+"""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from collections.abc import Mapping
+from dataclasses import dataclass, field, fields
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, cast
 
-from valkeyctl.dataplane.model import CLIENT_PORT, MAX_REPLICAS, Address, Member
-from valkeyctl.kube.errors import KubeError
-from valkeyctl.kube.labels import CLUSTER, FAILOVER, OWNER_ANNOTATION, REPLICA, declared_name
+from valkeyctl.dataplane.errors import InvalidSlots
+from valkeyctl.dataplane.model import CLIENT_PORT, MAX_REPLICAS, MAX_SHARDS, Address, Member, Spec, pod_name
+from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Parameters
+from valkeyctl.dataplane.slots import Layout, parse_layout
+from valkeyctl.kube.errors import ApiConflict, ApiNotFound, DesiredStateError
+from valkeyctl.kube.labels import (
+    CLUSTER,
+    FAILOVER,
+    OWNER_ANNOTATION,
+    REPLICA,
+    declared_name,
+    instance_labels,
+    pod_host,
+)
+from valkeyctl.kube.serialization import JSON_KEY, decode, encode
 
 if TYPE_CHECKING:
     from valkeyctl.kube.client import Api, Object
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The JSON document, for any architecture. Agents read it before their server starts, so imports are kept light.
+# The record. It contains no secrets, and no consent that applies to a single run (`allowDataLoss`).
 
-KEY = "declared.json"
-#: The format version. Increment it if an older reader would misinterpret the document.
-FORMAT = 1
-
-Read = TypeVar("Read")
+#: A reference to credentials in a Secret: `{"user", "secretName", "key"}`, and "tls" with the name of the certificate
+#: Secret if TLS is enabled.
+Reference = Mapping[str, str | None]
 
 
-class DeclaredUnreadable(KubeError):  # noqa: N818 - named like the other KubeErrors
-    """The ConfigMap's content is invalid or has an unknown format. Callers must not act on a guess."""
+@dataclass(frozen=True, kw_only=True)
+class SentinelConfig:
+    """The configuration of the Sentinels that monitor a replication group.
 
-
-def read_text(
-    known: Mapping[str, Any], instance: str, read: Callable[[Mapping[str, Any], str, str], Read]
-) -> Read | None:
-    """Parse the document in the ConfigMap `known` with `read(document, instance, owner)`.
-
-    Returns None if the ConfigMap is still empty. Raises DeclaredUnreadable if the document is invalid or has another
-    format version.
-    """
-    text = (known.get("data") or {}).get(KEY)
-    if not text:
-        return None
-    owner = str(((known.get("metadata") or {}).get("annotations") or {}).get(OWNER_ANNOTATION) or "")
-    try:
-        document = json.loads(text)
-        if document["format"] != FORMAT:
-            raise ValueError(f"it is of format {document['format']}, this version knows {FORMAT}")  # noqa: TRY301
-        return read(document, instance, owner)
-    except (ValueError, KeyError, TypeError, AttributeError) as error:
-        raise DeclaredUnreadable(
-            f"ConfigMap {declared_name(instance)} is not understood: {type(error).__name__} {error}",
-            remedy="The next `pulumi up` writes it anew.",
-        ) from error
-
-
-def declared_architecture(known: Mapping[str, Any] | None) -> str:
-    """Return the architecture in a desired-state ConfigMap, or "" if the ConfigMap is missing or unreadable."""
-    document = _document(known)
-    return "" if document is None else str(document.get("architecture", CLUSTER))
-
-
-def declared_formed(known: Mapping[str, Any] | None) -> bool:
-    """Return whether a desired-state ConfigMap is readable and records that the instance has been Ready."""
-    return bool((_document(known) or {}).get("formed"))
-
-
-def _document(known: Mapping[str, Any] | None) -> Mapping[str, Any] | None:
-    try:
-        document = json.loads(((known or {}).get("data") or {})[KEY])
-    except (KeyError, ValueError, AttributeError):
-        return None
-    return cast("Mapping[str, Any]", document) if isinstance(document, dict) else None
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The desired state of a replication group (`replica` or `failover`).
-#
-# As for a cluster (see `desired_cluster_state`), only `pulumi up` writes it, while holding the reconcile Lease and
-# before changing Valkey. Agents read it before they heal.
-
-DATASETS = (REPLICA, FAILOVER)
-
-
-@dataclass(frozen=True)
-class DeclaredSentinels:
-    """The settings of the Sentinels that monitor a replication group under the master name `name`.
-
-    `sentinels` has their addresses, ordered by ordinal.
+    Attributes:
+        name: The master name under which they monitor the group.
+        set_name: Their StatefulSet in `namespace`, or None if they are known only by `hosts`.
+        hosts: One `<host>:<port>` per Sentinel, as the members connect to it.
+        down_after_ms: See `Parameters`, also for `failover_timeout_ms` and `parallel_syncs`.
+        ids: Their fixed Sentinel IDs, by ordinal.
+        credentials: The credentials for authenticating to the Sentinels.
+        monitor_as: The credentials with which they authenticate to the servers. None means the instance's.
+        any_quorum: A quorum below a majority is intentional.
+        own: The Sentinels belong to this instance.
     """
 
     name: str
-    sentinels: tuple[Address, ...]
-    quorum: int
-    down_after_ms: int
-    failover_timeout_ms: int
-    parallel_syncs: int = 1
-
-
-@dataclass(frozen=True)
-class DeclaredDataset:
-    """The desired state of a replication group. It never includes `allowDataLoss`.
-
-    Attributes:
-        formed: The group has been Ready before.
-        persistent: The members have volumes.
-        heal: Agents may restore the desired state by themselves.
-        paused: No member should run.
-        primary: The ordinal of the preferred primary, or None to keep the current one.
-        automatic_failover_s: The duration of the primary Lease, or None without Lease failover.
-        sentinels: The Sentinel settings, or None without Sentinel failover.
-    """
-
-    owner: str
-    instance: str
-    architecture: str
+    set_name: str | None = field(default=None, metadata={JSON_KEY: "set"})
+    namespace: str = ""
+    hosts: tuple[str, ...] = ()
     replicas: int
-    formed: bool = False
-    persistent: bool = False
-    port: int = CLIENT_PORT
-    heal: bool = True
-    paused: bool = False
-    primary: int | None = None
-    automatic_failover_s: int | None = None
-    sentinels: DeclaredSentinels | None = None
+    quorum: int
+    down_after_ms: int = Parameters.down_after_ms
+    failover_timeout_ms: int = Parameters.failover_timeout_ms
+    parallel_syncs: int = Parameters.parallel_syncs
+    port: int = SENTINEL_PORT
+    ids: Mapping[int, str] = field(default_factory=dict[int, str])
+    credentials: Reference | None = None
+    monitor_as: Reference | None = None
+    any_quorum: bool = False
+    own: bool = True
 
     def __post_init__(self) -> None:
-        if self.architecture not in DATASETS:
-            raise ValueError(f"a dataset is {' or '.join(DATASETS)}, not {self.architecture!r}")
+        if not all(host.rpartition(":")[2].isdecimal() for host in self.hosts):
+            raise ValueError("each host must have the form <host>:<port>")
+
+    @property
+    def parameters(self) -> Parameters:
+        """The monitoring parameters."""
+        return Parameters(self.down_after_ms, self.failover_timeout_ms, self.parallel_syncs)
+
+    @property
+    def addresses(self) -> tuple[Address, ...]:
+        """The Sentinels' addresses, ordered by ordinal. The brackets of an IPv6 host are removed."""
+        parts = (host.rpartition(":") for host in self.hosts)
+        return tuple(Address(host.strip("[]"), int(port)) for host, _, port in parts)
+
+    def is_same_set(self, other: SentinelConfig | None) -> bool:
+        """Return whether `other` refers to the same Sentinels and the same master name."""
+        return other is not None and self.identity == other.identity
+
+    @property
+    def identity(self) -> tuple[object, ...]:
+        """The values that identify the set and the master name. They do not change when the set is scaled."""
+        return self.name, self.set_name, self.namespace, None if self.set_name else self.hosts
+
+
+@dataclass(frozen=True, kw_only=True)
+class ClusterSection:
+    """The part of the desired state that only a cluster has.
+
+    Attributes:
+        layout: The planned slots of each shard, such as `{"s0": "0-5460"}`.
+        slots: The layout that the user wrote, by shard number, or None if `layout` was computed.
+        node_timeout_ms: The servers' `cluster-node-timeout`. See `Spec`.
+        takeover_after_s: The delay of a takeover without an election, or None to disable takeovers. See `Spec`.
+    """
+
+    layout: Mapping[str, str]
+    slots: Mapping[str, str] | None = None
+    node_timeout_ms: int | None = None
+    takeover_after_s: float | None = None
+
+    def __post_init__(self) -> None:
+        _require_positive("node_timeout_ms", self.node_timeout_ms)
+        _require_positive("takeover_after_s", self.takeover_after_s)
+
+
+@dataclass(frozen=True, kw_only=True)
+class ReplicationSection:
+    """The part of the desired state that only a replication group (`replica` or `failover`) has.
+
+    Attributes:
+        primary_ordinal: The ordinal of the desired primary, or None to keep the current one.
+        automatic_failover_s: The duration of the primary Lease, or None without Lease failover.
+        sentinel: The Sentinels, or None without Sentinel failover.
+    """
+
+    primary_ordinal: int | None = None
+    automatic_failover_s: int | None = None
+    sentinel: SentinelConfig | None = None
+
+    def __post_init__(self) -> None:
+        _require_positive("automatic_failover_s", self.automatic_failover_s)
+
+
+@dataclass(frozen=True, kw_only=True)
+class DesiredState:
+    """The desired state of an instance, as `pulumi up` publishes it.
+
+    Attributes:
+        owner: The owner annotation of the instance's objects.
+        architecture: `cluster`, `replica` or `failover`.
+        shards: The number of shards. A replication group is one shard.
+        replicas: The number of replicas per primary.
+        credentials: The credentials for authenticating to the servers.
+        persistent: The members keep their data on volumes, so all volumes being empty is data loss.
+        heal: Agents may restore the desired state by themselves. If false, only `pulumi up` does.
+        paused: No member should run. Agents do not heal, even while the last Pods are still stopping.
+        formed: The instance has been Ready before.
+    """
+
+    owner: str = ""
+    instance: str = ""
+    architecture: str = CLUSTER
+    shards: int = 1
+    replicas: int
+    port: int = CLIENT_PORT
+    credentials: Reference | None = None
+    persistent: bool = False
+    heal: bool = True
+    paused: bool = False
+    formed: bool = False
+    cluster: ClusterSection | None = None
+    replication: ReplicationSection | None = None
+
+    def __post_init__(self) -> None:
+        if not 1 <= self.shards <= MAX_SHARDS:
+            raise ValueError(f"shards must be 1 to {MAX_SHARDS}, got {self.shards}")
         if not 0 <= self.replicas <= MAX_REPLICAS:
             raise ValueError(f"replicas must be 0 to {MAX_REPLICAS}, got {self.replicas}")
         if self.primary is not None and not 0 <= self.primary <= self.replicas:
-            raise ValueError(f"there is no member {Member(0, self.primary)} to be the primary")
+            raise ValueError(f"the primary {Member(0, self.primary)} is not a member")
+
+    def published(self, *, formed: bool) -> DesiredState:
+        """Return a copy with the given `formed`, and without the fields of a subclass, which must never be stored."""
+        values: dict[str, Any] = {field.name: getattr(self, field.name) for field in fields(DesiredState)}
+        values["formed"] = formed
+        return DesiredState(**values)
 
     @property
     def may_heal(self) -> bool:
@@ -137,81 +189,215 @@ class DeclaredDataset:
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """The desired members, ordered by ordinal."""
-        return tuple(Member(0, ordinal) for ordinal in range(self.replicas + 1))
+        """The desired members, ordered by shard and ordinal."""
+        return tuple(Member(shard, ordinal) for shard in range(self.shards) for ordinal in range(self.replicas + 1))
+
+    @property
+    def layout(self) -> Layout:
+        """The planned slots of each shard, or () without a cluster section. Raises InvalidSlots."""
+        return () if self.cluster is None else layout_of(self.cluster.layout)
+
+    @cached_property
+    def spec(self) -> Spec:
+        """The input of the cluster planner, without consent to data loss. Raises DesiredStateError or InvalidSlots."""
+        if self.cluster is None:
+            raise _invalid(self.instance, f"expected a cluster, got the architecture {self.architecture}")
+        return Spec(
+            instance=self.instance,
+            shards=self.shards,
+            replicas=self.replicas,
+            layout=self.layout,
+            explicit=bool(self.cluster.slots),
+            formed=self.formed,
+            node_timeout_ms=self.cluster.node_timeout_ms,
+            persistent=self.persistent,
+            takeover_after_s=self.cluster.takeover_after_s,
+        )
+
+    @property
+    def primary(self) -> int | None:
+        """The ordinal of a replication group's desired primary, if it has one."""
+        return None if self.replication is None else self.replication.primary_ordinal
+
+    @property
+    def automatic_failover_s(self) -> int | None:
+        """The duration of the primary Lease, or None if the instance does not use Lease failover."""
+        return None if self.replication is None else self.replication.automatic_failover_s
+
+    @property
+    def watch(self) -> SentinelConfig | None:
+        """The Sentinels, or None if the instance does not use Sentinel failover."""
+        return None if self.replication is None else self.replication.sentinel
 
 
-def read_declared_dataset(api: Api, namespace: str, instance: str) -> DeclaredDataset | None:
-    """Read a replication group's desired state. Returns None if the ConfigMap is missing or empty.
+@dataclass(frozen=True)
+class Members:
+    """The members of a replication group, identified by their stable DNS names."""
 
-    Raises DeclaredUnreadable for invalid content, and KubeError if the request fails.
-    """
-    from valkeyctl.kube.client import path_of  # noqa: PLC0415 - keeps this module fast to import
+    namespace: str
+    instance: str
+    replicas: int
+    port: int
 
-    config_map = api.find(path_of("v1", "configmaps", namespace, declared_name(instance)))
-    return None if config_map is None else parse_declared_dataset(config_map, instance)
+    @property
+    def addresses(self) -> Mapping[Member, Address]:
+        """The DNS name and port of each member."""
+        members = [Member(0, ordinal) for ordinal in range(self.replicas + 1)]
+        names = {member: pod_name(self.instance, member) for member in members}
+        return {m: Address(pod_host(self.instance, self.namespace, name), self.port) for m, name in names.items()}
 
 
-def render_declared_dataset(state: DeclaredDataset) -> str:
+def layout_of(named: Mapping[str, str]) -> Layout:
+    """Parse a layout of the form `{"0": "0-5460"}` or `{"s0": "0-5460"}`. Raises InvalidSlots."""
+    try:
+        numbered = {int(str(shard).removeprefix("s")): str(slots) for shard, slots in named.items()}
+    except ValueError as error:
+        raise InvalidSlots(f"the keys of a layout must be shard numbers, got {', '.join(map(str, named))}") from error
+    return parse_layout(numbered)
+
+
+def _require_positive(name: str, value: float | None) -> None:
+    if value is not None and value <= 0:
+        raise ValueError(f"{name} must be positive, got {value}")
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The JSON document.
+
+KEY = "declared.json"
+#: The format version. Increment it if an older reader would misinterpret the document.
+FORMAT = 2
+
+
+def render_desired_state(state: DesiredState) -> str:
     """Serialize the desired state as the content of `declared.json`. Equal states produce identical text."""
-    lease_s, sentinels = state.automatic_failover_s, state.sentinels
-    document: dict[str, Any] = {
-        "format": FORMAT,
-        "architecture": state.architecture,
-        "replicas": state.replicas,
-        "formed": state.formed,
-        "persistent": state.persistent,
-        "port": state.port,
-        "heal": state.heal,
-        "paused": state.paused,
-        "primary": state.primary,
-        "automaticFailover": None if lease_s is None else {"leaseDurationSeconds": lease_s},
-        "sentinel": None
-        if sentinels is None
-        else {
-            "name": sentinels.name,
-            "sentinels": [{"host": address.host, "port": address.port} for address in sentinels.sentinels],
-            "quorum": sentinels.quorum,
-            "downAfterMs": sentinels.down_after_ms,
-            "failoverTimeoutMs": sentinels.failover_timeout_ms,
-            "parallelSyncs": sentinels.parallel_syncs,
-        },
-    }
-    return json.dumps(document, indent=1, sort_keys=True)
+    return json.dumps({"format": FORMAT, **encode(state.published(formed=state.formed))}, indent=1, sort_keys=True)
 
 
-def parse_declared_dataset(known: Object, instance: str) -> DeclaredDataset | None:
-    """Parse a replication group's desired-state ConfigMap, ignoring unknown keys. Returns None if it is empty.
+def parse_desired_state(config_map: Object, instance: str) -> DesiredState | None:
+    """Parse a desired-state ConfigMap, ignoring unknown keys. Returns None if it is empty.
 
-    Raises DeclaredUnreadable if the content is invalid or describes a cluster.
+    The owner annotation takes precedence over the document, because `Preflight` updates it when a stack is renamed.
+    Raises DesiredStateError if the document is invalid or has another format version.
     """
-    return read_text(known, instance, _replication_state)
+    text = (config_map.get("data") or {}).get(KEY)
+    if not text:
+        return None
+    document = _document(config_map)
+    if document is None:
+        raise _invalid(instance, f"{KEY} is not a JSON object")
+    if document.get("format") != FORMAT:
+        raise _invalid(instance, f"{KEY} has format {document.get('format')}, and this version reads format {FORMAT}")
+    owner = ((config_map.get("metadata") or {}).get("annotations") or {}).get(OWNER_ANNOTATION)
+    try:
+        state = decode(DesiredState, {**document, "instance": instance, "owner": owner or document.get("owner")})
+        _check_sections(state)
+    except InvalidSlots as error:
+        raise _invalid(instance, error.problem) from error
+    except ValueError as error:
+        raise _invalid(instance, str(error)) from error
+    return state
 
 
-def _replication_state(told: Mapping[str, Any], instance: str, owner: str) -> DeclaredDataset:
-    failover, sentinel, primary = told.get("automaticFailover"), told.get("sentinel"), told.get("primary")
-    return DeclaredDataset(
-        owner=owner,
-        instance=instance,
-        architecture=str(told["architecture"]),
-        replicas=int(told["replicas"]),
-        formed=bool(told.get("formed")),
-        persistent=bool(told.get("persistent")),
-        port=int(told.get("port") or CLIENT_PORT),
-        heal=told.get("heal") is not False,
-        paused=told.get("paused") is True,
-        primary=None if primary is None else int(primary),
-        automatic_failover_s=None if failover is None else int(failover["leaseDurationSeconds"]),
-        sentinels=None if sentinel is None else _sentinels(sentinel),
+def _check_sections(state: DesiredState) -> None:
+    """Raise ValueError or InvalidSlots unless the state has a valid section for its architecture, and no other."""
+    if state.architecture == CLUSTER:
+        valid = state.replication is None and len(state.layout) == state.shards
+    else:
+        is_group = state.architecture in (REPLICA, FAILOVER) and state.shards == 1
+        valid = is_group and state.replication is not None and state.cluster is None
+    if not valid:
+        raise ValueError(f"the sections do not match architecture={state.architecture}, shards={state.shards}")
+
+
+def declared_architecture(config_map: Object | None) -> str:
+    """Return the architecture in a desired-state ConfigMap of any format, or "" if it is missing or not JSON."""
+    document = _document(config_map)
+    return "" if document is None else str(document.get("architecture", CLUSTER))
+
+
+def declared_formed(config_map: Object | None) -> bool:
+    """Return whether a desired-state ConfigMap of any format records that the instance has been Ready."""
+    return bool((_document(config_map) or {}).get("formed"))
+
+
+def _document(config_map: Object | None) -> Mapping[str, Any] | None:
+    try:
+        document = json.loads(((config_map or {}).get("data") or {})[KEY])
+    except (KeyError, ValueError, RecursionError):
+        return None
+    return cast("Mapping[str, Any]", document) if isinstance(document, dict) else None
+
+
+def _invalid(instance: str, cause: str) -> DesiredStateError:
+    return DesiredStateError(
+        f"ConfigMap {declared_name(instance)} is invalid", cause=cause, remedy="Run `pulumi up` to rewrite it."
     )
 
 
-def _sentinels(told: Mapping[str, Any]) -> DeclaredSentinels:
-    return DeclaredSentinels(
-        name=str(told["name"]),
-        sentinels=tuple(Address(str(address["host"]), int(address["port"])) for address in told["sentinels"]),
-        quorum=int(told["quorum"]),
-        down_after_ms=int(told["downAfterMs"]),
-        failover_timeout_ms=int(told["failoverTimeoutMs"]),
-        parallel_syncs=int(told.get("parallelSyncs") or 1),
-    )
+# ----------------------------------------------------------------------------------------------------------------------
+# The ConfigMap. These functions raise KubeError if a request fails, and the writing ones are idempotent.
+
+
+def read_desired_state(api: Api, namespace: str, instance: str) -> DesiredState | None:
+    """Read the desired state. Returns None if the ConfigMap is missing or empty. Raises DesiredStateError."""
+    config_map = api.find(_path(namespace, declared_name(instance)))
+    return None if config_map is None else parse_desired_state(config_map, instance)
+
+
+def write_desired_state(api: Api, namespace: str, state: DesiredState) -> None:
+    """Write the desired state. The caller must hold the reconcile Lease."""
+    labels, data = instance_labels(state.instance, state.architecture), {KEY: render_desired_state(state)}
+    upsert_config_map(api, namespace, declared_name(state.instance), state.owner, labels=labels, data=data)
+
+
+def ensure_desired_state(api: Api, namespace: str, instance: str, owner: str, *, architecture: str = CLUSTER) -> None:
+    """Create the ConfigMap if it does not exist. It starts empty, which means no desired state yet."""
+    labels = instance_labels(instance, architecture)
+    upsert_config_map(api, namespace, declared_name(instance), owner, labels=labels, data={})
+
+
+def delete_desired_state(api: Api, namespace: str, instance: str, owner: str) -> None:
+    """Delete the ConfigMap, so that agents do not heal an instance during teardown. No-op if it has another owner."""
+    path = _path(namespace, declared_name(instance))
+    config_map = api.find(path)
+    if config_map is None:
+        return
+    metadata = config_map["metadata"]
+    if (metadata.get("annotations") or {}).get(OWNER_ANNOTATION) in (None, "", owner):
+        api.delete(path, uid=str(metadata["uid"]))
+
+
+def upsert_config_map(
+    api: Api,
+    namespace: str,
+    name: str,
+    owner: str,
+    *,
+    labels: Mapping[str, str],
+    data: Mapping[str, str | None],
+    initial: Mapping[str, str] | None = None,
+) -> None:
+    """Merge `data`, in which None removes a key, into a ConfigMap. Create a missing one from `initial` and `data`."""
+    metadata: Object = {"labels": dict(labels), "annotations": {OWNER_ANNOTATION: owner}}
+    patch: Object = {"metadata": metadata, **({"data": dict(data)} if data else {})}
+    try:
+        api.merge(_path(namespace, name), patch)
+    except ApiNotFound:
+        config_map: Object = {
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": {**metadata, "name": name, "namespace": namespace},
+            "data": {**(initial or {}), **{key: value for key, value in data.items() if value is not None}},
+        }
+        try:
+            api.create(_path(namespace), config_map)
+        except ApiConflict:
+            api.merge(_path(namespace, name), patch)
+
+
+def _path(namespace: str, name: str | None = None) -> str:
+    # Agents parse the mounted document before their server starts, and need no HTTP client for that.
+    from valkeyctl.kube.client import path_of  # noqa: PLC0415
+
+    return path_of("v1", "configmaps", namespace, name)

@@ -19,6 +19,7 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 #        │  └─ ApiBusy                   429, 5xx: a retry may succeed
 #        ├─ ApiUnreachable               no response, an untrusted certificate, or a response that is not JSON
 #        ├─ OwnedByOthers                objects have another owner, or none
+#        ├─ DesiredStateError            the desired-state ConfigMap is invalid
 #        ├─ SecretMissing                a Secret or one of its keys is missing
 #        ├─ StatusNotBelieved            an instance's status refers to objects that are not the instance's
 #        └─ LeaseHeld                    another process is reconciling the instance
@@ -94,6 +95,10 @@ class SecretMissing(KubeError):
 
 class StatusNotBelieved(KubeError):
     """An instance's status was tampered with: it names Sentinels or a Secret that do not belong to the instance."""
+
+
+class DesiredStateError(KubeError):
+    """The desired-state ConfigMap is invalid or has an unknown format. Callers must not act on a guess."""
 
 
 class LeaseHeld(KubeError):

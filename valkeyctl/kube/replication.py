@@ -6,12 +6,11 @@ The module also connects to the group's Sentinels, and updates the EndpointSlice
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, replace
-from typing import Any
+from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.client import Credentials, Dialer
-from valkeyctl.dataplane.model import Address, Endpoint, Member, pod_name
 from valkeyctl.dataplane.model import Directory as MemberDirectory
+from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.plan import Done, Plan
 from valkeyctl.dataplane.replication.conditions import ENDPOINTS, DatasetReport, report, together
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary, settled_primary
@@ -19,104 +18,28 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationVi
 from valkeyctl.dataplane.replication.observe import observe
 from valkeyctl.dataplane.replication.plan import Action, plan
 from valkeyctl.dataplane.sentinel.conditions import report as report_sentinels
-from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Parameters, Sentinel, SentinelSpec, SentinelsView
+from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelSpec, SentinelsView
 from valkeyctl.dataplane.sentinel.observe import observe as observe_sentinels
 from valkeyctl.dataplane.sentinel.plan import plan as plan_sentinels
 from valkeyctl.dataplane.sentinel.state import ReportedPrimary, word_of
 from valkeyctl.dataplane.sentinel.steps import Action as SentinelAction
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.client import Api
+from valkeyctl.kube.desired_state import Members, SentinelConfig
 from valkeyctl.kube.discovery import Directory, SentinelDirectory, SentinelHosts
 from valkeyctl.kube.endpointslices import Wanted, filled, slice_path, wanted, write_endpoints
 from valkeyctl.kube.errors import ApiConflict, KubeError, SecretMissing, StatusNotBelieved
-from valkeyctl.kube.labels import monitored_name, pod_host, primary_service_name, replicas_service_name, status_name
+from valkeyctl.kube.labels import monitored_name, primary_service_name, replicas_service_name, status_name
 from valkeyctl.kube.portforward import DIRECT, dialer_for
 from valkeyctl.kube.primary_lease import read_primacy
 from valkeyctl.kube.secrets import read_credentials
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The configuration of the Sentinels that monitor a replication group, and connections to them.
-
-Reference = Mapping[str, str | None]
+# Connections to the Sentinels that monitor a replication group.
 
 
-@dataclass(frozen=True)
-class Watch:
-    """The configuration of the Sentinels that monitor a replication group.
-
-    Attributes:
-        name: The master name under which they monitor the group.
-        set_name: Their StatefulSet in `namespace`, or None if they are known only by `hosts`.
-        hosts: One `<host>:<port>` per Sentinel.
-        ids: Their fixed Sentinel IDs, by ordinal.
-        credentials: The Secret reference for authenticating to the Sentinels.
-        monitor_as: The Secret reference with which they authenticate to the servers. None means the credentials that
-            this program uses.
-        any_quorum: A quorum below a majority is intentional.
-        own: The Sentinels belong to this instance.
-    """
-
-    name: str
-    set_name: str | None
-    namespace: str
-    hosts: tuple[str, ...]
-    replicas: int
-    quorum: int
-    parameters: Parameters = field(default_factory=Parameters)
-    port: int = SENTINEL_PORT
-    ids: Mapping[int, str] = field(default_factory=dict[int, str])
-    credentials: Reference | None = None
-    monitor_as: Reference | None = None
-    any_quorum: bool = False
-    own: bool = True
-
-    @property
-    def addresses(self) -> tuple[Address, ...]:
-        """The Sentinels' addresses, ordered by ordinal."""
-        return tuple(address_of(host) for host in self.hosts)
-
-    def is_same_set(self, other: Watch | None) -> bool:
-        """Return whether `other` refers to the same Sentinels and the same master name."""
-        key = (self.name, self.set_name, self.namespace, None if self.set_name else self.hosts)
-        return other is not None and key == (
-            other.name,
-            other.set_name,
-            other.namespace,
-            None if other.set_name else other.hosts,
-        )
-
-
-def watch_of(told: Mapping[str, Any] | None, namespace: str) -> Watch | None:
-    """Parse the `sentinel` property of `PrimaryAssignment`. Returns None if it is empty.
-
-    `namespace` is the instance's, and is the default for the Sentinels. Numbers may arrive as floats.
-    """
-    if not told:
-        return None
-    defaults = Parameters()
-    return Watch(
-        name=str(told["name"]),
-        set_name=told.get("set") or None,
-        namespace=str(told.get("namespace") or namespace),
-        hosts=tuple(str(host) for host in told.get("hosts") or ()),
-        replicas=int(told["replicas"]),
-        quorum=int(told["quorum"]),
-        parameters=Parameters(
-            down_after_ms=int(told.get("down_after_ms") or defaults.down_after_ms),
-            failover_timeout_ms=int(told.get("failover_timeout_ms") or defaults.failover_timeout_ms),
-            parallel_syncs=int(told.get("parallel_syncs") or defaults.parallel_syncs),
-        ),
-        port=int(told.get("port") or SENTINEL_PORT),
-        ids={int(ordinal): str(sentinel_id) for ordinal, sentinel_id in (told.get("ids") or {}).items()},
-        credentials=told.get("credentials"),
-        monitor_as=told.get("monitor_as"),
-        any_quorum=bool(told.get("any_quorum")),
-        own=told.get("own") is not False,
-    )
-
-
-def watch_in_status(told: Mapping[str, Any] | None, namespace: str, instance: str) -> Watch | None:
-    """Parse and validate the Sentinel configuration in an instance's status. Returns None if there is none.
+def watch_in_status(watch: SentinelConfig | None, namespace: str, instance: str) -> SentinelConfig | None:
+    """Validate and return the Sentinel configuration that was read from an instance's status.
 
     Agents can write the status. A compromised agent could name any Secret in the namespace and a host that the attacker
     controls, and a user with wider permissions would then read that Secret and send it there. So only the Sentinel
@@ -125,7 +48,6 @@ def watch_in_status(told: Mapping[str, Any] | None, namespace: str, instance: st
     Raises:
         StatusNotBelieved: The master name, the namespace or a Secret is not the expected one.
     """
-    watch = watch_of(told, namespace)
     if watch is None:
         return None
     secrets = {
@@ -141,62 +63,18 @@ def watch_in_status(told: Mapping[str, Any] | None, namespace: str, instance: st
     return watch
 
 
-def described(watch: Watch) -> dict[str, Any]:
-    """Serialize the configuration in the form that `watch_of` parses."""
-    return {
-        "name": watch.name,
-        "set": watch.set_name,
-        "namespace": watch.namespace,
-        "hosts": list(watch.hosts),
-        "replicas": watch.replicas,
-        "quorum": watch.quorum,
-        "down_after_ms": watch.parameters.down_after_ms,
-        "failover_timeout_ms": watch.parameters.failover_timeout_ms,
-        "parallel_syncs": watch.parameters.parallel_syncs,
-        "port": watch.port,
-        "ids": {str(ordinal): sentinel_id for ordinal, sentinel_id in watch.ids.items()},
-        "credentials": None if watch.credentials is None else dict(watch.credentials),
-        "monitor_as": None if watch.monitor_as is None else dict(watch.monitor_as),
-        "any_quorum": watch.any_quorum,
-        "own": watch.own,
-    }
-
-
-def address_of(told: str) -> Address:
-    """Parse `<host>:<port>`. An IPv6 host may be in brackets."""
-    host, _, port = told.rpartition(":")
-    return Address(host.strip("[]"), int(port))
-
-
-@dataclass(frozen=True)
-class Members:
-    """The members of a replication group, identified by their stable DNS names."""
-
-    namespace: str
-    instance: str
-    replicas: int
-    port: int
-
-    @property
-    def addresses(self) -> Mapping[Member, Address]:
-        """The DNS name and port of each member."""
-        members = [Member(0, ordinal) for ordinal in range(self.replicas + 1)]
-        names = {member: pod_name(self.instance, member) for member in members}
-        return {m: Address(pod_host(self.instance, self.namespace, name), self.port) for m, name in names.items()}
-
-
 @dataclass(frozen=True)
 class SentinelSide:
     """Everything needed to reconcile a group's Sentinels: spec, discovery, dialer and monitoring credentials."""
 
-    watch: Watch
+    watch: SentinelConfig
     spec: SentinelSpec
     directory: MemberDirectory
     dialer: Dialer
     monitor_as: Credentials
 
 
-def side_of(watch: Watch, members: Members, api: Api, transport: str, servers: Credentials) -> SentinelSide:
+def side_of(watch: SentinelConfig, members: Members, api: Api, transport: str, servers: Credentials) -> SentinelSide:
     """Read the Sentinels' credentials, and set up their discovery and dialer.
 
     `servers` is this program's credentials for the servers. Raises SecretMissing if a Secret is missing, and KubeError
@@ -222,7 +100,7 @@ def side_of(watch: Watch, members: Members, api: Api, transport: str, servers: C
     )
 
 
-def _sentinel_credentials(watch: Watch, api: Api, namespace: str, servers: Credentials) -> Credentials:
+def _sentinel_credentials(watch: SentinelConfig, api: Api, namespace: str, servers: Credentials) -> Credentials:
     """Read the credentials for authenticating to the Sentinels and verifying their certificates.
 
     If their TLS Secret was deleted after `watch` was recorded, use the servers' certificates, which have the same CA.
@@ -237,7 +115,7 @@ def _sentinel_credentials(watch: Watch, api: Api, namespace: str, servers: Crede
 
 
 def former_side_of(
-    watch: Watch | None, members: Members, api: Api, transport: str, servers: Credentials
+    watch: SentinelConfig | None, members: Members, api: Api, transport: str, servers: Credentials
 ) -> SentinelSide | None:
     """Call `side_of` for the Sentinels that previously monitored the group.
 
@@ -249,7 +127,7 @@ def former_side_of(
 
 
 def sentinel_spec(
-    watch: Watch, members: Members, monitor_as: Credentials, leaving: tuple[Sentinel, ...] = ()
+    watch: SentinelConfig, members: Members, monitor_as: Credentials, leaving: tuple[Sentinel, ...] = ()
 ) -> SentinelSpec:
     """Build the data plane's spec for the Sentinels."""
     return SentinelSpec(

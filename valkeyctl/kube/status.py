@@ -9,13 +9,12 @@ import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import TypeVar
 
 from valkeyctl.dataplane.model import member_of_host
-from valkeyctl.dataplane.view import Condition, Status
+from valkeyctl.dataplane.view import Condition
 from valkeyctl.kube.client import Api, Object, path_of
-from valkeyctl.kube.desired_cluster_state import remove_declared
-from valkeyctl.kube.desired_state import declared_formed
+from valkeyctl.kube.desired_state import DesiredState, declared_formed, delete_desired_state, upsert_config_map
 from valkeyctl.kube.errors import ApiConflict, ApiNotFound, KubeError
 from valkeyctl.kube.labels import (
     CLUSTER,
@@ -30,37 +29,17 @@ from valkeyctl.kube.labels import (
     status_name,
     workload_name,
 )
+from valkeyctl.kube.serialization import JSON_KEY, decode, encode
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The status ConfigMap: phase, conditions, a summary of the desired state, and the applied steps. It has no secrets.
+# The status ConfigMap: phase, conditions, a copy of the desired state, and the applied steps. It has no secrets.
 #
 # It survives a failed `pulumi up`. `valkeyctl status` reads from it what to expect, and the shard guards read whether
 # the whole instance is being destroyed.
 
 _MAX_STEPS_KEPT = 100
 
-
-@dataclass(frozen=True)
-class Declared:
-    """A summary of the desired state, sufficient to observe the instance with only a kubeconfig.
-
-    Attributes:
-        credentials: A Secret reference, `{"user": …, "secretName": …, "key": …}`. Never the password itself.
-        persistent: The members have volumes.
-        automatic_failover_s: The duration of a replication group's primary Lease, or None without Lease failover.
-        sentinel: A replication group's Sentinels, in the form of the `sentinel` property of `PrimaryAssignment`.
-    """
-
-    shards: int
-    replicas: int
-    port: int = 6379
-    layout: Mapping[str, str] = field(default_factory=dict[str, str])
-    credentials: Mapping[str, str | None] | None = None
-    paused: bool = False
-    architecture: str = CLUSTER
-    persistent: bool = False
-    automatic_failover_s: int | None = None
-    sentinel: Mapping[str, Any] | None = None
+T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -71,8 +50,8 @@ class FailureDetails:
     Pods that the message includes, and `summary` is the message without them.
     """
 
-    by_agent: bool = False
-    pod_problems: tuple[str, ...] = ()
+    by_agent: bool = field(default=False, metadata={JSON_KEY: "byAgent"})
+    pod_problems: tuple[str, ...] = field(default=(), metadata={JSON_KEY: "podProblems"})
     summary: str = ""
 
 
@@ -93,6 +72,7 @@ class InstanceStatus:
         handed_over: The token of the last user-requested switchover that `pulumi up` performed.
         empty: The replication group had no keys when last checked, so empty volumes do not indicate data loss.
         shards: The cluster's shard count after the last successful `pulumi up`, or 0 if unknown.
+        declared: The desired state that was last applied, without `formed`. Agents can write it, so it is untrusted.
         observer: The process that made the observation: "up of acme/valkey/prod" or "agent sessions-s0-0".
     """
 
@@ -111,7 +91,7 @@ class InstanceStatus:
     handed_over: str = ""
     empty: bool = False
     shards: int = 0
-    declared: Declared | None = None
+    declared: DesiredState | None = None
     observed_at: str = ""
     observer: str = ""
     owner: str = ""
@@ -187,7 +167,7 @@ def mark_destroying(api: Api, namespace: str, instance: str, owner: str) -> str:
     config_map = api.find(path_of("v1", "configmaps", namespace, status_name(instance)))
     if config_map is not None and (other := parse_status(config_map).owner) not in ("", owner):
         return other
-    remove_declared(api, namespace, instance, owner)
+    delete_desired_state(api, namespace, instance, owner)
     with suppress(ApiNotFound):
         _upsert(api, namespace, instance, owner, {"destroying": "true", "observedAt": _now()})
     return ""
@@ -217,68 +197,46 @@ def render_status(status: InstanceStatus) -> dict[str, str | None]:
     declared = status.declared
     return {
         "phase": status.phase,
-        "conditions": _json([_condition(c) for c in status.conditions]),
-        "layout": _json(dict(status.layout)),
-        "primaries": _json(dict(status.primaries)),
+        "conditions": _json(status.conditions),
+        "layout": _json(status.layout),
+        "primaries": _json(status.primaries),
         "serverVersion": status.server_version,
         "done": _json(list(status.done)[-_MAX_STEPS_KEPT:]),
         "failure": status.failure or None,
         "failureOf": status.failure_of if status.failure and status.failure_of else None,
-        "failureDetails": _json(_failure_details(status.failure_details)) if status.failure else None,
+        "failureDetails": _json(status.failure_details) if status.failure else None,
         "formed": "true" if status.formed else None,
         "finished": "true" if status.finished else None,
         "destroying": "true" if status.destroying else None,
         "handedOver": status.handed_over or None,
         "empty": "true" if status.empty else None,
         "shards": str(status.shards) if status.shards else None,
-        "declared": None if declared is None else _json(_declared(declared)),
+        "declared": None if declared is None else _json(declared.published(formed=False)),
         "observedAt": status.observed_at or _now(),
         "observer": status.observer or None,
     }
 
 
 def parse_status(known: Object) -> InstanceStatus:
-    """Parse a status ConfigMap. A key that is missing or is not valid JSON gets its default value."""
+    """Parse a status ConfigMap. A key that is missing or invalid gets its default value."""
     data: dict[str, str] = known.get("data") or {}
-    declared = _load_json(data, "declared", None)
-    details = _load_json(data, "failureDetails", {})
     return InstanceStatus(
         phase=data.get("phase", ""),
-        conditions=tuple(
-            Condition(str(c["type"]), Status(c["status"]), str(c["reason"]), str(c.get("message") or ""))
-            for c in _load_json(data, "conditions", [])
-        ),
+        conditions=_load(data, "conditions", tuple[Condition, ...]) or (),
         layout=parse_layout(data),
-        primaries=_load_json(data, "primaries", {}),
+        primaries=_load_map(data, "primaries"),
         server_version=data.get("serverVersion", ""),
-        done=tuple(_load_json(data, "done", [])),
+        done=_load(data, "done", tuple[str, ...]) or (),
         failure=data.get("failure", ""),
         failure_of=data.get("failureOf", ""),
-        failure_details=FailureDetails(
-            by_agent=details.get("byAgent") is True,
-            pod_problems=tuple(details.get("podProblems") or ()),
-            summary=str(details.get("summary") or ""),
-        ),
+        failure_details=_load(data, "failureDetails", FailureDetails) or FailureDetails(),
         formed=data.get("formed") == "true",
         finished=data.get("finished") == "true",
         destroying=data.get("destroying") == "true",
         handed_over=data.get("handedOver", ""),
         empty=data.get("empty") == "true",
-        shards=int(shards) if (shards := data.get("shards") or "").isdigit() else 0,
-        declared=None
-        if declared is None
-        else Declared(
-            shards=int(declared["shards"]),
-            replicas=int(declared["replicas"]),
-            port=int(declared.get("port") or 6379),
-            layout=declared.get("layout") or {},
-            credentials=declared.get("credentials"),
-            paused=declared.get("paused") is True,
-            architecture=str(declared.get("architecture") or CLUSTER),
-            persistent=declared.get("persistent") is True,
-            automatic_failover_s=declared.get("automaticFailoverSeconds"),
-            sentinel=declared.get("sentinel"),
-        ),
+        shards=int(shards) if (shards := data.get("shards") or "").isdecimal() else 0,
+        declared=_load(data, "declared", DesiredState),
         observed_at=data.get("observedAt", ""),
         observer=data.get("observer", ""),
         owner=str((known["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or ""),
@@ -287,7 +245,7 @@ def parse_status(known: Object) -> InstanceStatus:
 
 def parse_layout(data: Mapping[str, str]) -> Mapping[str, str]:
     """Return the slot ranges by shard in a status ConfigMap's data, such as `{"s0": "0-5460"}`, or {} if absent."""
-    return _load_json(data, "layout", {})
+    return _load_map(data, "layout")
 
 
 def recorded_primary(status: InstanceStatus | None) -> int | None:
@@ -311,64 +269,26 @@ def _upsert(
 
     If `architecture` is None, the component label is left unchanged.
     """
-    collection = path_of("v1", "configmaps", namespace)
     labels = instance_labels(instance, architecture or CLUSTER)
     if architecture is None:
         labels.pop(COMPONENT_LABEL)
-    metadata: Object = {"labels": labels, "annotations": {OWNER_ANNOTATION: owner}}
-    patch: Object = {"metadata": metadata, **({"data": dict(data)} if data else {})}
-    path = f"{collection}/{status_name(instance)}"
+    upsert_config_map(api, namespace, status_name(instance), owner, labels=labels, data=data, initial=begin)
+
+
+def _load(data: Mapping[str, str], key: str, kind: type[T]) -> T | None:
+    """Decode the JSON under `key`. Returns None if it is missing, is not JSON, or does not have the type `kind`."""
     try:
-        api.merge(path, patch)
-    except ApiNotFound:
-        initial = {**(begin or {}), **{key: value for key, value in data.items() if value is not None}}
-        named = {**metadata, "name": status_name(instance), "namespace": namespace}
-        try:
-            api.create(collection, {"apiVersion": "v1", "kind": "ConfigMap", "metadata": named, "data": initial})
-        except ApiConflict:
-            api.merge(path, patch)
+        return decode(kind, json.loads(data[key]))
+    except (KeyError, ValueError, RecursionError):
+        return None
 
 
-def _condition(condition: Condition) -> dict[str, str]:
-    return {
-        "type": condition.type,
-        "status": str(condition.status),
-        "reason": condition.reason,
-        "message": condition.message,
-    }
-
-
-def _failure_details(details: FailureDetails) -> dict[str, Any]:
-    return {"byAgent": details.by_agent, "podProblems": list(details.pod_problems), "summary": details.summary}
-
-
-def _declared(declared: Declared) -> dict[str, Any]:
-    replication_fields: dict[str, Any] = {
-        "architecture": declared.architecture,
-        "automaticFailoverSeconds": declared.automatic_failover_s,
-        "sentinel": None if declared.sentinel is None else dict(declared.sentinel),
-    }
-    return {
-        "shards": declared.shards,
-        "replicas": declared.replicas,
-        "port": declared.port,
-        "layout": dict(declared.layout),
-        "credentials": None if declared.credentials is None else dict(declared.credentials),
-        "paused": declared.paused,
-        "persistent": declared.persistent,
-        **({} if declared.architecture == CLUSTER else replication_fields),
-    }
-
-
-def _load_json(data: Mapping[str, str], key: str, default: Any) -> Any:
-    try:
-        return json.loads(data[key])
-    except (KeyError, ValueError):
-        return default
+def _load_map(data: Mapping[str, str], key: str) -> Mapping[str, str]:
+    return _load(data, key, Mapping[str, str]) or {}
 
 
 def _json(value: object) -> str:
-    return json.dumps(value, sort_keys=True)
+    return json.dumps(encode(value), sort_keys=True)
 
 
 def _now() -> str:

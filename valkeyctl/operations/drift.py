@@ -28,10 +28,9 @@ from valkeyctl.dataplane.slots import EMPTY, SlotSet, describe_layout, planned_l
 from valkeyctl.dataplane.steps import Switchover
 from valkeyctl.dataplane.view import Condition, Phase, Status, View
 from valkeyctl.kube.client import Api, Object
-from valkeyctl.kube.desired_cluster_state import read_declared
-from valkeyctl.kube.desired_state import DeclaredUnreadable
+from valkeyctl.kube.desired_state import read_desired_state
 from valkeyctl.kube.discovery import Directory, shard_of
-from valkeyctl.kube.errors import SecretMissing
+from valkeyctl.kube.errors import DesiredStateError, SecretMissing
 from valkeyctl.kube.labels import secret_name
 from valkeyctl.kube.pod_diagnosis import pod_conditions
 from valkeyctl.kube.pods import PodFacts, pod_facts
@@ -41,9 +40,9 @@ from valkeyctl.kube.status import InstanceStatus, read_status
 from valkeyctl.operations.pod_wait import idle_shards
 from valkeyctl.operations.preflight.immutable import ChangeRefused
 from valkeyctl.operations.primary_placement import with_roles
-from valkeyctl.operations.props import Declaration, Place, uri_of
+from valkeyctl.operations.props import Declaration, Place, place_outputs
 from valkeyctl.operations.rollout_plan import ObservedCluster, Versioned, downgrades, forecast, slots_come_last, states
-from valkeyctl.operations.session import Session, api_of, for_agents, open_session
+from valkeyctl.operations.session import Session, api_of, open_session
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Observations, for all topologies.
@@ -426,10 +425,10 @@ def is_told(api: Api, declaration: Declaration, *, formed: bool) -> bool:
     """Return whether the state published to the agents matches `declaration`. Raises KubeError."""
     place = declaration.place
     try:
-        published = read_declared(api, place.namespace, place.instance)
-    except DeclaredUnreadable:
+        published = read_desired_state(api, place.namespace, place.instance)
+    except DesiredStateError:
         return False
-    return published == for_agents(declaration, formed=formed)
+    return published == declaration.published(formed=formed)
 
 
 def outputs_of(session: Session, found: Report, facts: Sequence[PodFacts]) -> dict[str, Any]:
@@ -446,17 +445,4 @@ def outputs_of(session: Session, found: Report, facts: Sequence[PodFacts]) -> di
         **place_outputs(session.declaration),
         **layout,
         **versions,
-    }
-
-
-def place_outputs(declaration: Declaration) -> dict[str, Any]:
-    """Return the outputs that do not depend on running Pods: the endpoint and the Secret name."""
-    host = f"{declaration.place.instance}.{declaration.place.namespace}.svc"
-    return {
-        "endpoints": {
-            "host": host,
-            "port": declaration.port,
-            "uri": uri_of(host, declaration.port, declaration.credentials),
-        },
-        "secret_name": str((declaration.credentials or {}).get("secretName") or ""),
     }

@@ -26,17 +26,14 @@ from valkeyctl.dataplane.info import DiskProblem
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
 from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.view import View
-from valkeyctl.kube.client import Api, path_of
-from valkeyctl.kube.desired_cluster_state import DeclaredState, parse_declared, write_declared, write_declared_dataset
+from valkeyctl.kube.client import Api
 from valkeyctl.kube.desired_state import (
-    DATASETS,
-    DeclaredDataset,
-    DeclaredUnreadable,
-    declared_architecture,
-    parse_declared_dataset,
+    DesiredState,
+    read_desired_state,
+    write_desired_state,
 )
 from valkeyctl.kube.discovery import Directory
-from valkeyctl.kube.labels import declared_name
+from valkeyctl.kube.errors import DesiredStateError
 from valkeyctl.kube.pods import pod_facts
 from valkeyctl.kube.status import read_status, write_status
 from valkeyctl.operations.drift import LiveCluster, present, sizes_of
@@ -49,41 +46,15 @@ from valkeyctl.operations.session import api_of, hold_for_up
 # The pause flag in the desired state that is published to the agents, for all topologies.
 
 
-@dataclass(frozen=True)
-class Told:
-    """The published desired state (`state`), with the values common to all topologies. `members` is a count."""
-
-    state: DeclaredState | DeclaredDataset
-    members: int
-    formed: bool
-    paused: bool
-
-
-def read_told(api: Api, place: Place) -> Told | None:
+def read_told(api: Api, place: Place) -> DesiredState | None:
     """Return the desired state published to the agents. Raises KubeError.
 
     Returns None if it is missing or unreadable, in which case the update rewrites it.
     """
-    config_map = api.find(path_of("v1", "configmaps", place.namespace, declared_name(place.instance)))
-    if config_map is None:
-        return None
     try:
-        if declared_architecture(config_map) in DATASETS:
-            group = parse_declared_dataset(config_map, place.instance)
-            return group and Told(group, len(group.members), group.formed, group.paused)
-        state = parse_declared(config_map, place.instance)
-        return state and Told(state, len(state.spec.members), state.spec.formed, state.paused)
-    except DeclaredUnreadable:
+        return read_desired_state(api, place.namespace, place.instance)
+    except DesiredStateError:
         return None
-
-
-def tell_paused(api: Api, place: Place, told: Told, *, paused: bool) -> None:
-    """Republish the desired state with the given `paused` flag and this stack as its owner. Raises KubeError."""
-    state = told.state
-    if isinstance(state, DeclaredState):
-        write_declared(api, place.namespace, place.instance, replace(state, owner=place.owner, paused=paused))
-    else:
-        write_declared_dataset(api, place.namespace, replace(state, owner=place.owner, paused=paused))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -140,11 +111,10 @@ def to_do(place: Place, *, paused: bool, shards: int | None = None, beside: str 
             return f"stop {all_pods(pods)}{beside}; the data stays on {_describe_volumes(pods)}" if pods else ""
         state = read_told(api, place)
         if state is not None and state.paused:
-            if sum(sizes_of(place, Directory(api, place.namespace, place.instance), shards)) == state.members:
+            if sum(sizes_of(place, Directory(api, place.namespace, place.instance), shards)) == len(state.members):
                 return "end a pause that no Pod was stopped for yet; writes that wait go on"
-            return (
-                f"start {all_pods(state.members)}{beside}, with the data that is on {_describe_volumes(state.members)}"
-            )
+            pods = len(state.members)
+            return f"start {all_pods(pods)}{beside}, with the data that is on {_describe_volumes(pods)}"
     return ""
 
 
@@ -390,7 +360,7 @@ def tell_all(api: Api, place: Place, *, paused: bool) -> None:
     """Set the pause flag in the agents' desired state and in the status, in each case only if it exists."""
     published = read_told(api, place)
     if published is not None and published.paused is not paused:
-        tell_paused(api, place, published, paused=paused)
+        write_desired_state(api, place.namespace, replace(published, owner=place.owner, paused=paused))
     status = read_status(api, place.namespace, place.instance)
     if status is not None and status.declared is not None and status.declared.paused is not paused:
         declared = replace(status.declared, paused=paused)

@@ -14,17 +14,17 @@ from valkeyctl.dataplane.model import so_many
 from valkeyctl.dataplane.slots import describe_layout
 from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.client import Api, Object
-from valkeyctl.kube.desired_cluster_state import write_declared
+from valkeyctl.kube.desired_state import DesiredState, write_desired_state
 from valkeyctl.kube.discovery import Directory
 from valkeyctl.kube.errors import KubeError
 from valkeyctl.kube.pod_diagnosis import trouble, with_pods
 from valkeyctl.kube.pods import TERMINATING, pod_facts
-from valkeyctl.kube.status import Declared, FailureDetails, InstanceStatus, Recorder, read_status, write_status
+from valkeyctl.kube.status import FailureDetails, InstanceStatus, Recorder, read_status, write_status
 from valkeyctl.kube.workloads import paused_condition, running_pods
-from valkeyctl.operations.drift import Observation, Seen, is_told, place_outputs, short, unreachable
+from valkeyctl.operations.drift import Observation, Seen, is_told, short, unreachable
 from valkeyctl.operations.progress import ConvergeFailed, Engine
-from valkeyctl.operations.props import Declaration, Place
-from valkeyctl.operations.session import api_of, declared, for_agents, hold_for_up
+from valkeyctl.operations.props import Declaration, Place, place_outputs
+from valkeyctl.operations.session import api_of, hold_for_up
 from valkeyctl.operations.update import PATIENCE_S
 
 SightT = TypeVar("SightT", bound=Observation)
@@ -55,7 +55,7 @@ class Rest:
     place: Place
     port: int
     timeout_s: float
-    declared: Declared
+    declared: DesiredState
     tell_agents: Callable[[Api, bool], None]
     layout: Mapping[str, str] = field(default_factory=dict[str, str])
     part: Callable[[Api, InstanceStatus], InstanceStatus] = lambda _api, status: status
@@ -66,10 +66,12 @@ def run_paused(declaration: Declaration, engine: Engine, tell: Callable[[str], N
     place = declaration.place
 
     def tell_agents(api: Api, formed: bool) -> None:  # noqa: FBT001
-        write_declared(api, place.namespace, place.instance, for_agents(declaration, formed=formed))
+        write_desired_state(api, place.namespace, declaration.published(formed=formed))
 
     planned = describe_layout(declaration.layout)
-    spec = Rest(place, declaration.port, declaration.timeout_s, declared(declaration), tell_agents, planned)
+    spec = Rest(
+        place, declaration.port, declaration.timeout_s, declaration.published(formed=False), tell_agents, planned
+    )
     status = rest(spec, engine, tell, formed=formed)
     observed: dict[str, Any] = {"layout": dict(status.layout), "primaries": dict(status.primaries)}
     if status.server_version:
@@ -96,9 +98,9 @@ def rest(resting: Rest, engine: Engine, tell: Callable[[str], None], *, formed: 
             lease.check()
 
         desired = resting.declared
-        if previous is not None and previous.declared is not None:
+        if previous is not None and previous.declared is not None and desired.replication is not None:
             # Keep the previous Sentinel settings: on resume, those Sentinels must be updated if others take over.
-            desired = replace(desired, sentinel=previous.declared.sentinel)
+            desired = replace(desired, replication=replace(desired.replication, sentinel=previous.declared.watch))
         status = replace(
             previous or InstanceStatus(str(Phase.INITIALIZING)),
             formed=formed,

@@ -9,8 +9,9 @@ from valkeyctl.dataplane.info import numbers_of
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.progress import Weight
 from valkeyctl.dataplane.slots import EMPTY, Layout, SlotSet, moved
+from valkeyctl.kube.desired_state import layout_of
 from valkeyctl.kube.labels import FAILOVER, REPLICA
-from valkeyctl.operations.props import Props, is_unknown, layout_of, settings_of
+from valkeyctl.operations.props import Props, is_unknown, settings_of
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Changes to the topology, the version and the directives.

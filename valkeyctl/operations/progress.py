@@ -13,10 +13,11 @@ from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.client import Api
+from valkeyctl.kube.desired_state import DesiredState
 from valkeyctl.kube.errors import KubeError, LeaseHeld
 from valkeyctl.kube.pod_diagnosis import advice, trouble, with_pods
 from valkeyctl.kube.pods import PodFacts
-from valkeyctl.kube.status import Declared, FailureDetails, InstanceStatus, Recorder, write_status
+from valkeyctl.kube.status import FailureDetails, InstanceStatus, Recorder, write_status
 from valkeyctl.operations.props import Place
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -88,7 +89,7 @@ class ProgressReporter:
     _done: tuple[str, ...] = ()
     _told: str = ""
 
-    def begin(self, before: InstanceStatus | None, declared: Declared, *, formed: bool, finished: bool) -> None:
+    def begin(self, before: InstanceStatus | None, declared: DesiredState, *, formed: bool, finished: bool) -> None:
         """Write the initial status of this update. Values from `before` are kept until they are observed again."""
         # A Paused phase and its conditions no longer apply once an update starts.
         was_paused = before is not None and before.phase == Phase.PAUSED

@@ -1,16 +1,24 @@
-"""Conversion of a dynamic resource's properties to typed values. Pure."""
+"""The properties of the dynamic resources as typed values, and their comparison. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields, replace
 from typing import Any
 
-from valkeyctl.dataplane.errors import InvalidSlots
 from valkeyctl.dataplane.model import Migration
-from valkeyctl.dataplane.slots import Layout, parse_layout
+from valkeyctl.kube.desired_state import ClusterSection, DesiredState, Members, ReplicationSection, SentinelConfig
+from valkeyctl.kube.labels import CLUSTER, primary_service_name, replicas_service_name
+from valkeyctl.kube.serialization import JSON_KEY, decode, json_key
 
 Props = Mapping[str, Any]
+
+#: How long a write is retried while the API server does not respond.
+WRITE_PATIENCE_S = 10.0
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Comparison of properties.
+
 #: The string that Pulumi's protocol sends for a value that is not known during a preview. A test compares it with the
 #: SDK's.
 UNKNOWN = "04da6b54-80e4-46f7-96ec-b56ff0331ba9"
@@ -31,12 +39,17 @@ def changed(olds: Props, news: Props, keys: Iterable[str]) -> list[str]:
 
 
 def _normalize(value: Any) -> Any:
+    """Drop the map entries that are None, which Pulumi keeps in some calls and omits in others."""
     if isinstance(value, Mapping):
         items: Mapping[Any, Any] = value  # pyright: ignore[reportUnknownVariableType]
         return {str(k): _normalize(v) for k, v in items.items() if v is not None}
     if isinstance(value, list | tuple):
         return [_normalize(v) for v in value]  # pyright: ignore[reportUnknownVariableType]
     return value
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The location of an instance, which all dynamic resources have.
 
 
 @dataclass(frozen=True)
@@ -66,93 +79,136 @@ def place_of(props: Props) -> Place:
     )
 
 
+# ----------------------------------------------------------------------------------------------------------------------
+# The inputs of `SlotAssignment` and `PrimaryAssignment`.
+
+ANY = "any"
+
+
 @dataclass(frozen=True)
-class Declaration:
-    """The desired state of a cluster, as given to its `SlotAssignment` resource.
+class SwitchoverSpec:
+    """A request for one switchover.
+
+    `to` is the target ordinal, or None for the best replica. Each new `token` causes one switchover.
+    """
+
+    to: int | None
+    token: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class Declaration(DesiredState):
+    """The desired state, with the inputs that only `pulumi up` uses. The fields added here are never published.
+
+    Each field is an input of the dynamic resource, and so is each field of the two sections. See `input_keys`.
 
     Attributes:
-        layout: The target slots of each shard.
-        explicit: Whether the user wrote `layout`; otherwise it was computed.
-        node_timeout_ms: The servers' `cluster-node-timeout`, or None if the program does not set it.
-        persistent: Whether the members keep their data on volumes.
-        takeover_after_s: See `Spec.takeover_after_s`. None disables takeovers.
-        heal: Whether the agents reconcile the cluster between runs of `pulumi up`.
-        migration: The slot migration settings.
-        live_settings: The directives that every running server must have, in the form that `CONFIG GET` returns.
+        timeout_s: The time limit for one `pulumi up` of the instance, extended while slots migrate (ADR 0003). Pulumi's
+            custom timeouts do not reach a dynamic provider.
+        allow_data_loss: Permits assigning the slots of a shard that has lost every copy to empty nodes, or choosing a
+            primary although a missing member may have newer data.
+        settings: `{"live": {name: value}, "restart": {…}}`. Previews show them, so they must contain no secret.
+        workload_revision: Any string that changes when the Pod templates do.
         version: The Valkey version according to the image, or "" if it is unknown.
-        primaries: The ordinal of the desired primary, by shard.
+        migration: A cluster's slot migration settings.
+        primaries: The ordinal of a cluster's desired primary, by shard.
         spread_primaries: Whether to spread the primaries of the other shards over zones and Kubernetes nodes.
         prefer_ordinal_zero: Whether to prefer ordinal 0 among equally well spread placements.
         parallel_shards: The number of shards whose Pods a rollout replaces at the same time.
-        paused: Whether all Pods must be stopped.
+        handover: A replication group's requested switchover. Mutually exclusive with `primary_ordinal`.
+        former_watch: The previous Sentinels according to Pulumi's state.
         new_layout: Whether the layout has changed since the cluster was last Ready.
         more_memory: Whether `maxmemory` has been raised since the cluster was last Ready.
     """
 
-    place: Place
-    shards: int
-    replicas: int
-    layout: Layout
-    explicit: bool
-    port: int = 6379
-    credentials: Mapping[str, str | None] | None = None
+    namespace: str = ""
+    context: str | None = None
+    kubeconfig: str | None = field(default=None, repr=False)
+    transport: str = "portForward"
     timeout_s: float = 600.0
     allow_data_loss: bool = False
-    node_timeout_ms: int | None = None
-    persistent: bool = False
-    takeover_after_s: float | None = None
-    heal: bool = True
-    migration: Migration = field(default_factory=Migration)
-    live_settings: Mapping[str, str] = field(default_factory=dict[str, str])
+    settings: Mapping[str, Mapping[str, str]] | None = None
+    workload_revision: str = ""
     version: str = ""
-    primaries: Mapping[int, int] = field(default_factory=dict[int, int])
+    migration: Migration = field(default_factory=Migration)
+    primaries: Mapping[int, int] = field(default_factory=dict[int, int], metadata={JSON_KEY: "primary_ordinals"})
     spread_primaries: bool = False
     prefer_ordinal_zero: bool = False
     parallel_shards: int = 1
-    paused: bool = False
+    handover: SwitchoverSpec | None = None
+    former_watch: SentinelConfig | None = None
     new_layout: bool = False
     more_memory: bool = False
 
+    @property
+    def place(self) -> Place:
+        """The instance's location."""
+        return place_of(vars(self))
 
-def uri_of(host: str, port: int, credentials: Mapping[str, Any] | None) -> str:
-    """Return the client URI: `valkeys://` if the credentials enable TLS, otherwise `valkey://`."""
-    return f"{'valkeys' if (credentials or {}).get('tls') else 'valkey'}://{host}:{port}"
+    @property
+    def live_settings(self) -> Mapping[str, str]:
+        """The directives that every running server must have, in the form that `CONFIG GET` returns."""
+        return settings_of(self.settings)
+
+    @property
+    def group(self) -> Members:
+        """The DNS names of a replication group's desired members."""
+        return Members(self.namespace, self.instance, self.replicas, self.port)
 
 
-def declaration_of(props: Props) -> Declaration:
-    """Return the desired state from properties that have passed `check`, which fills in `layout`."""
-    return Declaration(
-        place=place_of(props),
-        shards=int(props["shards"]),
-        replicas=int(props["replicas"]),
-        layout=layout_of(props["layout"]),
-        explicit=bool(props.get("slots")),
-        port=int(props.get("port") or 6379),
-        credentials=props.get("credentials"),
-        timeout_s=float(props.get("timeout_s") or 600),
-        allow_data_loss=bool(props.get("allow_data_loss")),
-        node_timeout_ms=int(props["node_timeout_ms"]) if props.get("node_timeout_ms") else None,
-        persistent=bool(props.get("persistent")),
-        takeover_after_s=float(props["takeover_after_s"]) if props.get("takeover_after_s") else None,
-        heal=props.get("heal") is not False,
-        migration=_migration(props.get("migration")),
-        live_settings=settings_of(props.get("settings")),
-        version=str(props.get("version") or ""),
-        primaries={int(shard): int(ordinal) for shard, ordinal in (props.get("primary_ordinals") or {}).items()},
-        spread_primaries=bool(props.get("spread_primaries")),
-        prefer_ordinal_zero=bool(props.get("prefer_ordinal_zero")),
-        parallel_shards=int(props.get("parallel_shards") or 1),
-        paused=bool(props.get("paused")),
+#: The fields that the provider computes, and that a program therefore does not set.
+_COMPUTED = frozenset({"cluster", "replication", "layout", "formed", "former_watch", "new_layout", "more_memory"})
+
+
+def input_keys() -> tuple[str, ...]:
+    """Return the inputs of `SlotAssignment` and `PrimaryAssignment`. A change of any of them requires an update."""
+    keys = (json_key(field) for record in (Declaration, ClusterSection, ReplicationSection) for field in fields(record))
+    return tuple(key for key in keys if key not in _COMPUTED)
+
+
+def checked_inputs(inputs: Props) -> Props:
+    """Return the keyword arguments of a resource unchanged. Raises TypeError if one is not among `input_keys`."""
+    if unexpected := sorted(inputs.keys() - set(input_keys())):
+        raise TypeError(f"unexpected inputs: {', '.join(unexpected)}; add a field to DesiredState or its subclass")
+    return inputs
+
+
+def declaration_of(props: Props, olds: Props | None = None) -> Declaration:
+    """Parse properties that are fully known and have passed `check`, which fills in a cluster's `layout`.
+
+    `olds` are the resource's previous outputs. Raises DecodeError if a property has the wrong type.
+    """
+    inputs = _normalize({key: props.get(key) for key in (*input_keys(), "layout") if key != "handover"})
+    # The properties are flat, so each section reads its fields from the same map.
+    if inputs.get("architecture", CLUSTER) == CLUSTER:
+        section = {"cluster": inputs}
+    else:
+        section = {
+            "replication": {**inputs, "sentinel": _in_namespace(props.get("sentinel"), place_of(props).namespace)}
+        }
+    return replace(
+        decode(Declaration, {**inputs, **section}),
+        handover=handover_of(props),
+        former_watch=watch_of(olds.get("sentinel"), place_of(olds).namespace) if olds else None,
     )
 
 
-def _migration(told: Mapping[str, Any] | None) -> Migration:
-    standard, told = Migration(), told or {}
-    return Migration(
-        max_parallel=int(told.get("max_parallel") or standard.max_parallel),
-        method=told.get("method") or standard.method,
-        pipeline=int(told.get("pipeline") or standard.pipeline),
-    )
+def watch_of(sentinel: Props | None, namespace: str) -> SentinelConfig | None:
+    """Parse a `sentinel` property, or return None if it is empty. `namespace` is the default for the Sentinels."""
+    return decode(SentinelConfig, _in_namespace(sentinel, namespace)) if sentinel else None
+
+
+def _in_namespace(sentinel: Props | None, namespace: str) -> Props | None:
+    return {"namespace": namespace, **_normalize(sentinel)} if sentinel else None
+
+
+def handover_of(props: Props) -> SwitchoverSpec | None:
+    """Return the requested switchover, if any. Pulumi passes numbers as floats, so `to` may be "1", 1 or 1.0."""
+    value: Props = props.get("handover") or {}
+    if not value.get("token"):
+        return None
+    to = value.get("to", ANY)
+    return SwitchoverSpec(None if to in (None, ANY) else int(float(to)), str(value["token"]))
 
 
 def settings_of(settings: Mapping[str, Mapping[str, str]] | None) -> dict[str, str]:
@@ -160,14 +216,28 @@ def settings_of(settings: Mapping[str, Mapping[str, str]] | None) -> dict[str, s
     return {str(name): str(value) for name, value in ((settings or {}).get("live") or {}).items()}
 
 
-def layout_of(named: Mapping[str, str]) -> Layout:
-    """Parse a layout of the form `{"0": "0-5460"}` or `{"s0": "0-5460"}`. Raises InvalidSlots."""
-    try:
-        numbered = {int(str(shard).removeprefix("s")): str(slots) for shard, slots in named.items()}
-    except ValueError as error:
-        raise InvalidSlots(f"a layout names shards by number, got {', '.join(map(str, named))}") from error
-    return parse_layout(numbered)
+# ----------------------------------------------------------------------------------------------------------------------
+# Outputs.
 
 
-#: How long a write is retried while the API server does not respond.
-WRITE_PATIENCE_S = 10.0
+def place_outputs(declaration: Declaration) -> dict[str, Any]:
+    """Return the outputs that do not depend on running Pods: the endpoints and the Secret name.
+
+    A replication group also has `primary`, the URI for writes, and `replicas`, the one for reads. `sentinels` and
+    `primaryName` are for Sentinel-aware clients.
+    """
+    instance, port, credentials = declaration.instance, declaration.port, declaration.credentials or {}
+
+    def host(service: str) -> str:
+        return f"{service}.{declaration.namespace}.svc"
+
+    def uri(service: str) -> str:
+        return f"{'valkeys' if credentials.get('tls') else 'valkey'}://{host(service)}:{port}"
+
+    service = instance if declaration.replication is None else primary_service_name(instance)
+    endpoints: dict[str, Any] = {"host": host(service), "port": port, "uri": uri(service)}
+    if declaration.replication is not None:
+        endpoints |= {"primary": uri(service), "replicas": uri(replicas_service_name(instance))}
+    if declaration.watch is not None:
+        endpoints |= {"sentinels": list(declaration.watch.hosts), "primaryName": declaration.watch.name}
+    return {"endpoints": endpoints, "secret_name": str(credentials.get("secretName") or "")}

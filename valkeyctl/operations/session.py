@@ -13,15 +13,12 @@ import valkey
 from valkeyctl.dataplane.client import Credentials, Dialer
 from valkeyctl.dataplane.errors import AuthFailed
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
-from valkeyctl.dataplane.slots import describe_layout
 from valkeyctl.kube.client import Api, connect
-from valkeyctl.kube.desired_cluster_state import DeclaredState
 from valkeyctl.kube.discovery import Directory
 from valkeyctl.kube.errors import KubeError
 from valkeyctl.kube.lock import Lease, hold
 from valkeyctl.kube.portforward import dialer_for
 from valkeyctl.kube.secrets import read_credentials
-from valkeyctl.kube.status import Declared
 from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import Declaration, Place
 
@@ -174,45 +171,10 @@ def open_session(declaration: Declaration, *, formed: bool, patience_s: float = 
         directory=directory,
         spec=replace(
             # Agents get none of these fields: they never accept data loss, migrate slots or move a healthy primary.
-            _spec(declaration, formed=formed),
+            declaration.published(formed=formed).spec,
             accept_data_loss=declaration.allow_data_loss,
             primaries=declaration.primaries,
             leaving=directory.beyond(declaration.shards),
             migration=declaration.migration,
         ),
-    )
-
-
-def _spec(declaration: Declaration, *, formed: bool) -> Spec:
-    return Spec(
-        instance=declaration.place.instance,
-        shards=declaration.shards,
-        replicas=declaration.replicas,
-        layout=declaration.layout,
-        explicit=declaration.explicit,
-        formed=formed,
-        node_timeout_ms=declaration.node_timeout_ms,
-        persistent=declaration.persistent,
-        takeover_after_s=declaration.takeover_after_s,
-    )
-
-
-def for_agents(declaration: Declaration, *, formed: bool) -> DeclaredState:
-    """Return the desired state that is published to the agents."""
-    spec = _spec(declaration, formed=formed)
-    return DeclaredState(
-        declaration.place.owner, spec, declaration.port, heal=declaration.heal, paused=declaration.paused
-    )
-
-
-def declared(declaration: Declaration) -> Declared:
-    """Return the summary of the desired state that is stored in the status ConfigMap."""
-    return Declared(
-        shards=declaration.shards,
-        replicas=declaration.replicas,
-        port=declaration.port,
-        layout=describe_layout(declaration.layout),
-        credentials=declaration.credentials,
-        paused=declaration.paused,
-        persistent=declaration.persistent,
     )

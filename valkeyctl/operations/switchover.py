@@ -44,8 +44,7 @@ from valkeyctl.kube.primary_lease import (
 )
 from valkeyctl.kube.replication import SentinelSide, by_holder, by_word
 from valkeyctl.kube.status import InstanceStatus, recorded_primary
-from valkeyctl.operations.props import Place
-from valkeyctl.operations.replication.props import DatasetDeclaration
+from valkeyctl.operations.props import Declaration, Place
 
 # ----------------------------------------------------------------------------------------------------------------------
 # A failover mode defines who chooses the primary: `pulumi up` (manual), the primary Lease, or the Sentinels.
@@ -504,7 +503,7 @@ def agree(sentinels: SentinelMode, means: SwitchoverContext) -> SentinelsView:
 # with outdated data. A vacant Lease is acquired by the current primary instead.
 
 
-def free_lease(api: Api, declaration: DatasetDeclaration) -> None:
+def free_lease(api: Api, declaration: Declaration) -> None:
     """Vacate the Lease before the update promotes a server, unless Lease failover is enabled. Idempotent.
 
     A conflict with a concurrent renewal is ignored: a promotion needs a second observation, which calls this again.
@@ -514,7 +513,7 @@ def free_lease(api: Api, declaration: DatasetDeclaration) -> None:
         _vacate(api, declaration, None)
 
 
-def free_former_lease(api: Api, declaration: DatasetDeclaration, before: InstanceStatus | None) -> None:
+def free_former_lease(api: Api, declaration: Declaration, before: InstanceStatus | None) -> None:
     """Vacate a stale Lease when Lease failover is enabled again. Idempotent.
 
     Call this before the agents receive the new failover mode. Raises KubeError.
@@ -529,7 +528,7 @@ def free_former_lease(api: Api, declaration: DatasetDeclaration, before: Instanc
         _vacate(api, declaration, primary)
 
 
-def _vacate(api: Api, declaration: DatasetDeclaration, primary: int | None) -> None:
+def _vacate(api: Api, declaration: Declaration, primary: int | None) -> None:
     """Vacate the Lease unless the agent of the member with ordinal `primary` acquired it itself.
 
     An appointed holder whose agent does not use the Lease never renews it, so another member would acquire it and be

@@ -22,7 +22,7 @@ from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.dataplane.slots import describe_layout
 from valkeyctl.dataplane.steps import AssignSlots
 from valkeyctl.dataplane.view import DISKS, Phase, Status, View
-from valkeyctl.kube.desired_cluster_state import write_declared
+from valkeyctl.kube.desired_state import write_desired_state
 from valkeyctl.kube.discovery import with_blank
 from valkeyctl.kube.lock import Lease
 from valkeyctl.kube.ownership import drop_former_fields
@@ -36,7 +36,7 @@ from valkeyctl.operations.progress import Engine, ProgressReporter
 from valkeyctl.operations.props import Declaration
 from valkeyctl.operations.rollout import ClusterRollout, Decide, PodReplacer, RolloutContext
 from valkeyctl.operations.rollout_plan import ObservedCluster, Terms, at_risk, states
-from valkeyctl.operations.session import Session, api_of, declared, for_agents, hold_for_up, open_session
+from valkeyctl.operations.session import Session, api_of, hold_for_up, open_session
 
 #: Seconds for which requests are retried when the API server stops responding during an update.
 PATIENCE_S = 15.0
@@ -73,7 +73,7 @@ def run(
         # Keep the previous spec in the status until the capacity check has passed. If the check refuses the change, or
         # this run is killed first, the cluster is unchanged.
         previous_spec = previous.declared if previous else None
-        reporter.begin(previous, previous_spec or declared(declaration), formed=formed, finished=finished)
+        reporter.begin(previous, previous_spec or declaration.published(formed=False), formed=formed, finished=finished)
         work = _Work(session, engine, lease, reporter, deadline)
         try:
             work.survey_room()
@@ -146,8 +146,8 @@ class _Work:
         Raises KubeError: the update must not continue while the agents have a different spec.
         """
         place, declaration = self.session.place, self.session.declaration
-        write_declared(self.session.api, place.namespace, place.instance, for_agents(declaration, formed=formed))
-        if self.account.status.declared != (desired := declared(declaration)):
+        write_desired_state(self.session.api, place.namespace, declaration.published(formed=formed))
+        if self.account.status.declared != (desired := declaration.published(formed=False)):
             self.account.status = replace(self.account.status, declared=desired)
             self.account.write()
 

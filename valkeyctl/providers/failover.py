@@ -2,45 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 import pulumi
 from pulumi import dynamic
 
 from valkeyctl.operations.preview import foretell_sentinels, foretell_settings
-from valkeyctl.operations.props import changed, is_unknown
+from valkeyctl.operations.props import changed, checked_inputs, input_keys, is_unknown
 from valkeyctl.providers.base import Connection, Props, Provider, options
 from valkeyctl.providers.pulumi_compat import engine, requested_urn
 
 if TYPE_CHECKING:
     from valkeyctl.operations.drift import Observation
 
-#: Inputs whose change requires an update.
-DECLARED_KEYS = (
-    "owner",
-    "namespace",
-    "instance",
-    "architecture",
-    "replicas",
-    "port",
-    "credentials",
-    "timeout_s",
-    "allow_data_loss",
-    "persistent",
-    "heal",
-    "settings",
-    "workload_revision",
-    "version",
-    "primary_ordinal",
-    "handover",
-    "automatic_failover_s",
-    "sentinel",
-    "paused",
-    "context",
-    "kubeconfig",
-    "transport",
-)
 #: Inputs whose change causes a switchover or replaces Pods. A preview queries the servers to list those steps.
 ROLLING_KEYS = ("architecture", "replicas", "workload_revision", "primary_ordinal", "handover")
 #: Outputs that keep their previous value if an update does not report one.
@@ -56,7 +30,7 @@ class PrimaryAssignmentProvider(Provider):
 
     def check_it(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
         """Reject a `primary` or switchover target that is not a member. `Preflight` checks the running instance."""
-        from valkeyctl.operations.replication.props import refuse_nobody  # noqa: PLC0415
+        from valkeyctl.operations.preflight.immutable import refuse_nobody  # noqa: PLC0415
 
         refuse_nobody(news)
         return news
@@ -67,9 +41,9 @@ class PrimaryAssignmentProvider(Provider):
         A change between `replica` and `failover` is an update, not a replacement.
         """
         replaces = changed(olds, news, ("namespace", "instance"))
-        if replaces or is_unknown([news.get(key) for key in DECLARED_KEYS]):
+        if replaces or is_unknown([news.get(key) for key in input_keys()]):
             return dynamic.DiffResult(changes=True, replaces=replaces)
-        changed_keys = changed(olds, news, DECLARED_KEYS)
+        changed_keys = changed(olds, news, input_keys())
         for line in (*foretell_settings(olds, news), *foretell_sentinels(olds, news)):
             engine().to_do(line)
         allow_data_loss = bool(news.get("allow_data_loss"))
@@ -117,9 +91,9 @@ def _was_ready(outputs: Props) -> bool:
 def _observe(olds: Props, news: Props, known: Props) -> Observation:
     """Observe the instance. If the outputs in `known` are Ready but the instance is not, retry once; see `settled`."""
     from valkeyctl.operations.drift import settled  # noqa: PLC0415
+    from valkeyctl.operations.props import declaration_of  # noqa: PLC0415
     from valkeyctl.operations.replication.drift import look  # noqa: PLC0415
     from valkeyctl.operations.replication.paused import look_paused  # noqa: PLC0415
-    from valkeyctl.operations.replication.props import declaration_of  # noqa: PLC0415
 
     declaration, formed = declaration_of(news, olds), _was_ready(olds)
     if declaration.paused:
@@ -129,8 +103,8 @@ def _observe(olds: Props, news: Props, known: Props) -> Observation:
 
 
 def _reconcile(olds: Props, news: Props) -> Props:
+    from valkeyctl.operations.props import declaration_of  # noqa: PLC0415
     from valkeyctl.operations.replication.paused import run_paused  # noqa: PLC0415
-    from valkeyctl.operations.replication.props import declaration_of  # noqa: PLC0415
     from valkeyctl.operations.replication.update import run  # noqa: PLC0415
 
     declaration = declaration_of(news, olds)
@@ -152,78 +126,12 @@ class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignme
     secret_name: pulumi.Output[str]
 
     def __init__(
-        self,
-        name: str,
-        *,
-        connection: Connection,
-        owner: pulumi.Input[str],
-        namespace: pulumi.Input[str],
-        instance: pulumi.Input[str],
-        architecture: str,
-        replicas: pulumi.Input[int],
-        port: pulumi.Input[int] = 6379,
-        credentials: Mapping[str, pulumi.Input[str] | None] | None = None,
-        timeout_s: pulumi.Input[float] = 600,
-        allow_data_loss: pulumi.Input[bool] = False,
-        persistent: pulumi.Input[bool] = False,
-        heal: pulumi.Input[bool] = True,
-        settings: Mapping[str, Mapping[str, str]] | None = None,
-        workload_revision: pulumi.Input[str] = "",
-        version: pulumi.Input[str] | None = None,
-        primary_ordinal: pulumi.Input[int] | None = None,
-        handover: Mapping[str, pulumi.Input[Any]] | None = None,
-        automatic_failover_s: pulumi.Input[int] | None = None,
-        sentinel: Mapping[str, Any] | None = None,
-        paused: pulumi.Input[bool] = False,
-        opts: pulumi.ResourceOptions | None = None,
+        self, name: str, *, connection: Connection, opts: pulumi.ResourceOptions | None = None, **inputs: Any
     ) -> None:
-        """Declare the desired state of the replication group. See `SlotAssignment` for the shared arguments.
-
-        Args:
-            architecture: "replica" or "failover".
-            timeout_s: Time limit in seconds for one `pulumi up` of the instance. Pulumi's custom timeouts do not reach
-                a dynamic provider.
-            allow_data_loss: Permits continuing although a missing member may have newer data.
-            primary_ordinal: Ordinal of the desired primary. None keeps the current primary.
-            handover: `{"to": "<ordinal>" | "any", "token": …}`. Each new token causes one switchover. Mutually
-                exclusive with `primary_ordinal`.
-            automatic_failover_s: For `replica`, the duration of the primary Lease in seconds. None disables automatic
-                failover.
-            sentinel: For `failover`, the Sentinel settings. Secrets are in the instance's namespace. The keys are:
-                name: The monitored name.
-                set: Name of the Sentinels' StatefulSet. If None, the Sentinels are reached only through `hosts`.
-                namespace: Namespace of that StatefulSet, or None for the instance's.
-                hosts: `<host>:<port>` of each Sentinel, as the members connect to it.
-                replicas, port: Number of Sentinels, and their port.
-                quorum, down_after_ms, failover_timeout_ms, parallel_syncs: The monitoring parameters.
-                any_quorum: Whether a quorum below a majority is allowed.
-                ids: Map from ordinal to Sentinel ID (40 hexadecimal digits), or None.
-                credentials: `{"user", "secretName", "key"}` to authenticate to the Sentinels.
-                monitor_as: Credentials with which the Sentinels authenticate to the servers, or None for the instance's
-                    `credentials`.
-                own: Whether this instance owns the Sentinels.
-        """
+        """Declare the desired state. `inputs` are the fields of `Declaration` and of its topology's section."""
         props: dict[str, Any] = {
             **connection.props(),
-            "owner": owner,
-            "namespace": namespace,
-            "instance": instance,
-            "architecture": architecture,
-            "replicas": replicas,
-            "port": port,
-            "credentials": dict(credentials) if credentials is not None else None,
-            "timeout_s": timeout_s,
-            "allow_data_loss": allow_data_loss,
-            "persistent": persistent,
-            "heal": heal,
-            "settings": {how: dict(values) for how, values in settings.items()} if settings is not None else None,
-            "workload_revision": workload_revision,
-            "version": version,
-            "primary_ordinal": primary_ordinal,
-            "handover": dict(handover) if handover is not None else None,
-            "automatic_failover_s": automatic_failover_s,
-            "sentinel": dict(sentinel) if sentinel is not None else None,
-            "paused": paused,
+            **checked_inputs(inputs),
             # Pulumi creates output attributes only for the properties that are listed here.
             "formed": None,
             "phase": None,

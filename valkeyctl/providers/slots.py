@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -12,7 +11,7 @@ import pulumi
 from pulumi import dynamic
 
 from valkeyctl.dataplane.slots import EMPTY
-from valkeyctl.operations.preflight.immutable import DECLARED_KEYS, ROLLING_KEYS, planned_inputs
+from valkeyctl.operations.preflight.immutable import ROLLING_KEYS, planned_inputs
 from valkeyctl.operations.preview import (
     foretell_settings,
     has_more_memory,
@@ -21,7 +20,7 @@ from valkeyctl.operations.preview import (
     told_room,
     told_strays,
 )
-from valkeyctl.operations.props import changed, declaration_of, is_unknown, place_of
+from valkeyctl.operations.props import changed, checked_inputs, declaration_of, input_keys, is_unknown, place_of
 from valkeyctl.providers.base import Connection, Props, Provider, options
 from valkeyctl.providers.pulumi_compat import engine, requested_urn
 
@@ -52,9 +51,9 @@ class SlotAssignmentProvider(Provider):
     def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
         """Report a change if an input changed or the cluster has drifted, and log the planned steps."""
         replaces = changed(olds, news, ("namespace", "instance"))
-        if replaces or is_unknown([news.get(key) for key in DECLARED_KEYS]):
+        if replaces or is_unknown([news.get(key) for key in input_keys()]):
             return dynamic.DiffResult(changes=True, replaces=replaces)
-        changed_keys = changed(olds, news, DECLARED_KEYS)
+        changed_keys = changed(olds, news, input_keys())
         for line in foretell_settings(olds, news):
             engine().to_do(line)
         before, planned, formed = _as_planned(olds), _as_planned(news), _was_ready(olds)
@@ -183,90 +182,12 @@ class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
     secret_name: pulumi.Output[str]
 
     def __init__(
-        self,
-        name: str,
-        *,
-        connection: Connection,
-        owner: pulumi.Input[str],
-        namespace: pulumi.Input[str],
-        instance: pulumi.Input[str],
-        shards: pulumi.Input[int],
-        replicas: pulumi.Input[int],
-        slots: Mapping[str, str] | None = None,
-        port: pulumi.Input[int] = 6379,
-        credentials: Mapping[str, pulumi.Input[str] | None] | None = None,
-        timeout_s: pulumi.Input[float] = 600,
-        allow_data_loss: pulumi.Input[bool] = False,
-        node_timeout_ms: pulumi.Input[int] | None = None,
-        persistent: pulumi.Input[bool] = False,
-        takeover_after_s: pulumi.Input[float] | None = None,
-        heal: pulumi.Input[bool] = True,
-        migration: Mapping[str, pulumi.Input[Any]] | None = None,
-        settings: Mapping[str, Mapping[str, str]] | None = None,
-        workload_revision: pulumi.Input[str] = "",
-        version: pulumi.Input[str] | None = None,
-        primary_ordinals: Mapping[str, int] | None = None,
-        spread_primaries: pulumi.Input[bool] | None = None,
-        prefer_ordinal_zero: pulumi.Input[bool] | None = None,
-        parallel_shards: pulumi.Input[int] = 1,
-        paused: pulumi.Input[bool] = False,
-        opts: pulumi.ResourceOptions | None = None,
+        self, name: str, *, connection: Connection, opts: pulumi.ResourceOptions | None = None, **inputs: Any
     ) -> None:
-        """Declare the desired state of the cluster.
-
-        Args:
-            owner: Owner annotation of the instance's objects.
-            replicas: Number of replicas per primary.
-            slots: Explicit layout by shard number, `{"0": "0-5460", …}`, that covers 0 to 16383 exactly once. None
-                balances the slots with the fewest moves.
-            credentials: `{"user", "secretName", "key"}` to authenticate to the servers, and "tls" with the name of the
-                certificate Secret if TLS is enabled.
-            timeout_s: Time limit in seconds for one `pulumi up` of the instance, extended while slots migrate (ADR
-                0003). Pulumi's custom timeouts do not reach a dynamic provider.
-            allow_data_loss: Permits assigning the slots of a shard that has lost every copy to empty nodes.
-            node_timeout_ms: The configured `cluster-node-timeout`. If given, a new cluster serves as soon as it is
-                formed (ADR 0009), and a different value on a running server is reverted.
-            persistent: Whether the servers keep their data on volumes. If so, all volumes being empty is data loss.
-            takeover_after_s: Seconds for which a majority of the primaries must be unreachable before the best replicas
-                take over without an election. None disables takeover.
-            heal: Whether the agents reconcile the instance between Pulumi runs.
-            migration: `{"max_parallel": …, "method": "auto" | "atomic" | "keys", "pipeline": …}`.
-            settings: `{"live": {name: value}, "restart": {…}}`. Previews show them, so they must contain no secret. The
-                agents apply the live ones, and this resource verifies them on every member at the end.
-            workload_revision: Any string that changes when the Pod templates do.
-            version: Server version, such as "9.1.2", or None if the image tag has none.
-            primary_ordinals: Map from shard to the ordinal of its desired primary, such as `{"0": 1}`.
-            spread_primaries: Whether to spread the primaries of the other shards across zones and Kubernetes nodes.
-            prefer_ordinal_zero: Whether ordinal 0 breaks ties in that spread. No effect without `spread_primaries`.
-            parallel_shards: Number of shards whose outdated Pods are replaced at a time.
-            paused: Whether all Pods are stopped. The update completes when the last Pod is gone. Shards, replicas,
-                slots and version cannot change while paused.
-        """
+        """Declare the desired state. `inputs` are the fields of `Declaration` and of its topology's section."""
         props: dict[str, Any] = {
             **connection.props(),
-            "owner": owner,
-            "namespace": namespace,
-            "instance": instance,
-            "shards": shards,
-            "replicas": replicas,
-            "slots": dict(slots) if slots is not None else None,
-            "port": port,
-            "credentials": dict(credentials) if credentials is not None else None,
-            "timeout_s": timeout_s,
-            "allow_data_loss": allow_data_loss,
-            "node_timeout_ms": node_timeout_ms,
-            "persistent": persistent,
-            "takeover_after_s": takeover_after_s,
-            "heal": heal,
-            "migration": dict(migration) if migration is not None else None,
-            "settings": {how: dict(values) for how, values in settings.items()} if settings is not None else None,
-            "workload_revision": workload_revision,
-            "version": version,
-            "primary_ordinals": dict(primary_ordinals) if primary_ordinals is not None else None,
-            "spread_primaries": spread_primaries,
-            "prefer_ordinal_zero": prefer_ordinal_zero,
-            "parallel_shards": parallel_shards,
-            "paused": paused,
+            **checked_inputs(inputs),
             # Pulumi creates output attributes only for the properties that are listed here. `check` fills in `layout`.
             "layout": None,
             "phase": None,

@@ -12,16 +12,16 @@ from tests.agent.dataset_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, Data
 from tests.agent.pods import NAMESPACE
 from tests.core import core_on
 from tests.dataplane.servers import PORT
+from tests.desired_states import group_state
 from valkeyctl.dataplane.errors import DeadlineExceeded
 from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.model import PATIENCE_S
 from valkeyctl.dataplane.replication.observe import observe
-from valkeyctl.kube.desired_state import DeclaredDataset
 from valkeyctl.kube.labels import ROLE_LABEL
 
 ALL = (FIRST, SECOND, THIRD)
-TWO_REPLICAS = DeclaredDataset(OWNER, INSTANCE, "replica", 2, port=PORT)
-ALONE = DeclaredDataset(OWNER, INSTANCE, "replica", 0, port=PORT)
+TWO_REPLICAS = group_state(OWNER, INSTANCE, "replica", 2, port=PORT)
+ALONE = group_state(OWNER, INSTANCE, "replica", 0, port=PORT)
 LOG = {"appendonly": "yes", "appendfsync": "always"}
 
 
@@ -70,7 +70,7 @@ def test_who_is_stopped_for_a_pause_keeps_its_role(line: str) -> None:
 
 @pytest.mark.parametrize("persistent", [True, False])
 def test_all_pods_at_once(line: str, *, persistent: bool) -> None:
-    declared = DeclaredDataset(OWNER, INSTANCE, "replica", 2, port=PORT, persistent=persistent)
+    declared = group_state(OWNER, INSTANCE, "replica", 2, port=PORT, persistent=persistent)
     with pods_of(line, declared, **(LOG if persistent else {})) as pods:
         pods.start()
         pods.up()
@@ -83,7 +83,7 @@ def test_all_pods_at_once(line: str, *, persistent: bool) -> None:
 
 @pytest.mark.parametrize("disk", ["empty", "older"])
 def test_a_former_primary_that_comes_back_joins_as_a_replica(line: str, disk: str) -> None:
-    declared = DeclaredDataset(OWNER, INSTANCE, "replica", 2, port=PORT, persistent=True)
+    declared = group_state(OWNER, INSTANCE, "replica", 2, port=PORT, persistent=True)
     with pods_of(line, declared, **LOG) as pods:
         pods.start()
         pods.up()

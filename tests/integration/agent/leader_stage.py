@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from tests.dataplane.servers import BUS_PORT, PORT, Fleet, Server
+from tests.desired_states import cluster_state
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, workload
 from valkeyctl.agent.env import Environment, Log
@@ -21,7 +22,7 @@ from valkeyctl.agent.runtime import Runtime
 from valkeyctl.agent.topology import cluster_hooks
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.kube.client import Api, connect
-from valkeyctl.kube.desired_cluster_state import DeclaredState, write_declared
+from valkeyctl.kube.desired_state import DesiredState, write_desired_state
 from valkeyctl.kube.lock import ensure_lease
 from valkeyctl.kube.status import ensure_status
 
@@ -120,7 +121,7 @@ class Agent:
         self.leader = Leader(self.runtime, lambda: api, cluster_hooks(self.environment))
         self._thread = threading.Thread(target=self.leader.run, daemon=True)
 
-    def turns(self, api: Api) -> ReconcileLock[DeclaredState]:
+    def turns(self, api: Api) -> ReconcileLock[DesiredState]:
         return ReconcileLock(self.runtime, api, cluster_hooks(self.environment))
 
     def judgement(self) -> HealthResult:
@@ -173,7 +174,7 @@ class Scene:
 
     def declare(self, spec: Spec, *, heals: bool = True, paused: bool = False) -> None:
         """Publish the desired state for the agents, as `pulumi up` does."""
-        write_declared(self.api, "valkey", "sessions", DeclaredState(OWNER, spec, PORT, heal=heals, paused=paused))
+        write_desired_state(self.api, "valkey", cluster_state(OWNER, spec, port=PORT, heal=heals, paused=paused))
 
     def agent(self, member: Member = FIRST) -> Agent:
         self.agents.append(Agent(self, member))

@@ -13,6 +13,7 @@ from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.cluster import capacity
 from valkeyctl.dataplane.errors import Blocked
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.slots import describe_layout
 from valkeyctl.kube.client import connect, path_of
 from valkeyctl.kube.labels import declared_name
 from valkeyctl.kube.status import read_status
@@ -56,7 +57,7 @@ def test_it_is_told_by_the_preview_refused_by_up_and_can_be_taken_back(
     status = read_status(connect(stage.fake.kubeconfig, None), "valkey", "sessions")
     assert status is not None
     assert status.declared is not None
-    assert status.declared.layout == before["layout"], "and so does who is asked later what it is"
+    assert describe_layout(status.declared.layout) == before["layout"], "and so does who is asked later what it is"
     assert stage.update(settings=little)["layout"] == before["layout"]
     assert not any("move" in line for line in stage.done())
 

@@ -20,7 +20,7 @@ from valkeyctl.kube.client import connect
 from valkeyctl.kube.discovery import Directory
 from valkeyctl.operations import config_check
 from valkeyctl.operations.config_check import SettingsDiffer, await_settings
-from valkeyctl.operations.props import Declaration, Place
+from valkeyctl.operations.props import Declaration
 from valkeyctl.operations.session import Session
 
 pytestmark = pytest.mark.core
@@ -38,14 +38,7 @@ class Scene:
         self.fake, self.fleet = fake, fleet
         api = connect(fake.kubeconfig, None)
         self.session = Session(
-            declaration=Declaration(
-                place=Place("valkey", "sessions"),
-                shards=1,
-                replicas=1,
-                layout=SPEC.layout,
-                explicit=False,
-                live_settings=DECLARED,
-            ),
+            declaration=Declaration(namespace="valkey", instance="sessions", replicas=1, settings={"live": DECLARED}),
             api=api,
             dialer=fleet.dialer,
             directory=Directory(api, "valkey", "sessions", next(iter(fleet.directory().values())).port),

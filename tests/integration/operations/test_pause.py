@@ -18,7 +18,7 @@ from valkeyctl.dataplane.cluster.pause import log_troubles
 from valkeyctl.dataplane.errors import Blocked
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.client import connect
-from valkeyctl.kube.desired_cluster_state import DeclaredState, read_declared
+from valkeyctl.kube.desired_state import DesiredState, read_desired_state
 from valkeyctl.operations import pause
 from valkeyctl.operations.progress import ConvergeFailed
 from valkeyctl.providers.preflight import PreflightProvider
@@ -70,8 +70,8 @@ def scale(scene: Scene, replicas: int, *shards: int) -> None:
             del scene.fake.objects[f"{PODS}/sessions-{member}"]
 
 
-def told_agents(scene: Scene) -> DeclaredState:
-    told = read_declared(connect(scene.fake.kubeconfig, None), "valkey", "sessions")
+def told_agents(scene: Scene) -> DesiredState:
+    told = read_desired_state(connect(scene.fake.kubeconfig, None), "valkey", "sessions")
     assert told is not None
     return told
 

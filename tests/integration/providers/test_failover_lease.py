@@ -28,7 +28,7 @@ from valkeyctl.kube.primary_lease import (
 from valkeyctl.kube.status import read_status
 from valkeyctl.operations import switchover
 from valkeyctl.operations.progress import ConvergeFailed
-from valkeyctl.operations.replication.props import declaration_of
+from valkeyctl.operations.props import declaration_of
 from valkeyctl.operations.switchover import free_former_lease
 
 LEASE = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions-primary"

@@ -26,7 +26,7 @@ from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
 from valkeyctl.dataplane.view import View
 from valkeyctl.kube.client import connect
-from valkeyctl.kube.desired_cluster_state import read_declared
+from valkeyctl.kube.desired_state import read_desired_state
 from valkeyctl.kube.errors import LeaseHeld
 from valkeyctl.operations import drift, pod_wait
 from valkeyctl.operations.progress import ConvergeFailed
@@ -174,7 +174,7 @@ def test_a_machine_that_is_busy_for_a_moment_is_no_drift(scene: Scene, monkeypat
 def test_agents_are_told_what_is_declared_and_told_again_when_that_was_deleted(scene: Scene) -> None:
     scene.publish()
     outs = scene.create(persistent=True, takeover_after_s=60.0)
-    told = read_declared(connect(scene.fake.kubeconfig, None), "valkey", "sessions")
+    told = read_desired_state(connect(scene.fake.kubeconfig, None), "valkey", "sessions")
     assert told is not None
     assert (told.owner, told.port) == (OWNER, PORT)
     assert told.spec.formed, "now that it has been Ready"
@@ -184,7 +184,7 @@ def test_agents_are_told_what_is_declared_and_told_again_when_that_was_deleted(s
     del scene.fake.objects[DECLARED]
     assert SlotAssignmentProvider().diff("valkey/sessions", outs, inputs).changes is True
     SlotAssignmentProvider().update("valkey/sessions", outs, inputs)
-    assert read_declared(connect(scene.fake.kubeconfig, None), "valkey", "sessions") == told
+    assert read_desired_state(connect(scene.fake.kubeconfig, None), "valkey", "sessions") == told
     SlotAssignmentProvider().delete("valkey/sessions", outs)
     assert DECLARED not in scene.fake.objects, "what is being destroyed is not healed"
 

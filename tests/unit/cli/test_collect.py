@@ -22,8 +22,9 @@ from valkeyctl.dataplane.plan import Blocked, Done, PlanLine, Round, lines_of
 from valkeyctl.dataplane.steps import Wait
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.client import Api
+from valkeyctl.kube.desired_state import DesiredState
 from valkeyctl.kube.errors import ApiForbidden
-from valkeyctl.kube.status import Declared, FailureDetails, InstanceStatus, write_status
+from valkeyctl.kube.status import FailureDetails, InstanceStatus, write_status
 
 OWNER = "acme/valkey/prod/sessions"
 
@@ -37,7 +38,11 @@ def run(fake: FakeApi, tmp_path: Path, *arguments: str) -> Result:
 def known(api: Api, fake: FakeApi) -> None:
     """Two shards that nobody can dial, one Pod of which fits nowhere."""
     status = InstanceStatus(
-        "Failed", formed=True, failure="it did not work", failure_of="up of x", declared=Declared(2, 1, 1)
+        "Failed",
+        formed=True,
+        failure="it did not work",
+        failure_of="up of x",
+        declared=DesiredState(shards=2, replicas=1, port=1),
     )
     write_status(api, "valkey", "sessions", OWNER, status)
     for shard in range(2):
@@ -71,7 +76,9 @@ def test_servers_are_signed_in_at_with_the_secret_that_their_pods_mount(api: Api
     fake.put(f"{SETS}/sessions-s0", made)
     mounted = {"user": None, "secretName": "mine", "key": "word"}
     assert [one.declared.credentials for one in find_instances(api, "valkey", None)] == [mounted]
-    declared = Declared(1, 1, credentials={"user": None, "secretName": "payments", "key": "password"})
+    declared = DesiredState(
+        shards=1, replicas=1, credentials={"user": None, "secretName": "payments", "key": "password"}
+    )
     write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", declared=declared))
     assert [one.declared.credentials for one in find_instances(api, "valkey", None)] == [mounted]
 
@@ -92,7 +99,13 @@ def test_it_shows_members_what_is_wrong_and_what_to_do(api: Api, fake: FakeApi, 
 
 
 def test_pods_that_are_yet_to_be_rolled_are_something_that_up_would_do(api: Api, fake: FakeApi, tmp_path: Path) -> None:
-    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True, declared=Declared(1, 1)))
+    write_status(
+        api,
+        "valkey",
+        "sessions",
+        OWNER,
+        InstanceStatus("Ready", formed=True, declared=DesiredState(shards=1, replicas=1)),
+    )
     fake.put(f"{SETS}/sessions-s0", workload(0, revision="r1"))
     for ordinal, revision in enumerate(("r0", "r1")):
         fake.put(f"{PODS}/sessions-s0-{ordinal}", pod(0, ordinal, revision=revision, podIP="127.0.0.1"))
@@ -127,7 +140,11 @@ def test_the_failure_is_the_one_whose_it_was(api: Api, fake: FakeApi, tmp_path: 
     ):
         details = FailureDetails(by_agent=by_agent)
         status = InstanceStatus(
-            "Failed", failure="no", failure_of=whose, failure_details=details, declared=Declared(1, 0, 1)
+            "Failed",
+            failure="no",
+            failure_of=whose,
+            failure_details=details,
+            declared=DesiredState(shards=1, replicas=0, port=1),
         )
         write_status(api, "valkey", "sessions", OWNER, status)
         assert said in run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
@@ -138,7 +155,10 @@ def test_a_bad_image_is_told_once_with_its_remedy(api: Api, fake: FakeApi, tmp_p
     problem = f"sessions-s0-0, sessions-s0-1, sessions-s1-0, sessions-s1-1: ErrImagePull ({text})"
     details = FailureDetails(pod_problems=(problem,), summary="any text")
     status = InstanceStatus(
-        "Failed", failure=f"{problem}, so any text", failure_details=details, declared=Declared(2, 1, 1)
+        "Failed",
+        failure=f"{problem}, so any text",
+        failure_details=details,
+        declared=DesiredState(shards=2, replicas=1, port=1),
     )
     write_status(api, "valkey", "sessions", OWNER, status)
     for shard in range(2):
@@ -164,7 +184,13 @@ def test_what_was_wrong_with_pods_stays_a_sentence_of_the_failure(
     failure = "the engine has ended. Pods: sessions-s0-0: CrashLoopBackOff; sessions-s0-1: Terminating. Run it again."
     problems = ("sessions-s0-0: CrashLoopBackOff", "sessions-s0-1: Terminating")
     details = FailureDetails(pod_problems=problems, summary="the engine has ended. Run it again.")
-    status = InstanceStatus("Failed", formed=True, failure=failure, failure_details=details, declared=Declared(1, 1, 1))
+    status = InstanceStatus(
+        "Failed",
+        formed=True,
+        failure=failure,
+        failure_details=details,
+        declared=DesiredState(shards=1, replicas=1, port=1),
+    )
     write_status(api, "valkey", "sessions", OWNER, status)
     fake.put(f"{SETS}/sessions-s0", workload(0))
     crashes = {} if now == "well" else {"containerStatuses": waiting("CrashLoopBackOff")}
@@ -197,7 +223,7 @@ def test_a_server_that_is_busy_for_seconds_is_waited_for(
 
     server = Scripted(late)
     try:
-        declared = Declared(1, 0, port=server.port, architecture=architecture)
+        declared = DesiredState(shards=1, replicas=0, port=server.port, architecture=architecture)
         write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True, declared=declared))
         fake.put(f"{SETS}/sessions-s0", workload(0, replicas=1))
         fake.put(f"{PODS}/sessions-s0-0", pod(0, podIP="127.0.0.1"))
@@ -211,7 +237,7 @@ def test_a_server_that_is_busy_for_seconds_is_waited_for(
 def test_a_server_that_is_not_running_is_told_with_where_to_see_why(
     api: Api, fake: FakeApi, tmp_path: Path, architecture: str
 ) -> None:
-    declared = Declared(1, 1, port=1, architecture=architecture)
+    declared = DesiredState(shards=1, replicas=1, port=1, architecture=architecture)
     write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True, declared=declared))
     fake.put(f"{SETS}/sessions-s0", workload(0))
     for ordinal in range(2):
@@ -292,7 +318,9 @@ def test_exit_codes_are_for_scripts(api: Api, fake: FakeApi, tmp_path: Path) -> 
 
 
 def test_a_paused_one_misses_nobody(api: Api, fake: FakeApi, tmp_path: Path) -> None:
-    status = InstanceStatus("Paused", formed=True, server_version="9.1.2", declared=Declared(2, 1, 1, paused=True))
+    status = InstanceStatus(
+        "Paused", formed=True, server_version="9.1.2", declared=DesiredState(shards=2, replicas=1, port=1, paused=True)
+    )
     write_status(api, "valkey", "sessions", OWNER, status)
     for shard in range(2):
         fake.put(f"{SETS}/sessions-s{shard}", workload(shard, replicas=0))
@@ -309,7 +337,13 @@ def test_a_paused_one_misses_nobody(api: Api, fake: FakeApi, tmp_path: Path) -> 
 
 @pytest.mark.parametrize("left", ["a Pod", "a StatefulSet that was scaled up"])
 def test_a_pause_that_is_not_whole_is_said(api: Api, fake: FakeApi, tmp_path: Path, left: str) -> None:
-    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Paused", declared=Declared(1, 0, 1, paused=True)))
+    write_status(
+        api,
+        "valkey",
+        "sessions",
+        OWNER,
+        InstanceStatus("Paused", declared=DesiredState(shards=1, replicas=0, port=1, paused=True)),
+    )
     fake.put(f"{SETS}/sessions-s0", workload(0, replicas=0 if left == "a Pod" else 1))
     if left == "a Pod":
         fake.put(f"{PODS}/sessions-s0-0", pod(0))
@@ -321,7 +355,7 @@ def test_a_pause_that_is_not_whole_is_said(api: Api, fake: FakeApi, tmp_path: Pa
 
 
 def test_a_name_that_is_mistyped_is_told_with_those_there_are(api: Api, fake: FakeApi, tmp_path: Path) -> None:
-    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", declared=Declared(1, 0)))
+    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", declared=DesiredState(shards=1, replicas=0)))
     done = run(fake, tmp_path, "-n", "valkey", "--stack", "prdo")
     assert "No instance of stack prdo in namespace valkey" in done.output
     assert "Instances there are of acme/valkey/prod." in done.output
@@ -352,7 +386,7 @@ def _members() -> list[Member]:
 
 
 def test_a_missing_secret_is_said(api: Api, fake: FakeApi, tmp_path: Path) -> None:
-    declared = Declared(1, 0, credentials={"user": None, "secretName": "gone", "key": "password"})
+    declared = DesiredState(shards=1, replicas=0, credentials={"user": None, "secretName": "gone", "key": "password"})
     write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", declared=declared))
     done = run(fake, tmp_path, "-n", "valkey")
     assert done.exit_code == 0
@@ -361,7 +395,9 @@ def test_a_missing_secret_is_said(api: Api, fake: FakeApi, tmp_path: Path) -> No
 
 def test_who_may_read_no_secrets_sees_what_is_wrong_with_the_pods(api: Api, fake: FakeApi, tmp_path: Path) -> None:
     """As with Kubernetes' role `view`. And a busy API server refuses now and then."""
-    declared = Declared(1, 0, credentials={"user": None, "secretName": "sessions-auth", "key": "password"})
+    declared = DesiredState(
+        shards=1, replicas=0, credentials={"user": None, "secretName": "sessions-auth", "key": "password"}
+    )
     write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", declared=declared))
     fake.put(f"{SETS}/sessions-s0", workload(0, replicas=1))
     fake.put(
@@ -394,7 +430,9 @@ def test_what_was_seen_before_is_not_told_as_if_it_held_now(
 ) -> None:
     conditions = [Condition("Ready", Status.TRUE, "AsDeclared"), Condition("Serving", Status.FALSE, "Down")]
     at = "2026-11-30T12:00:00Z"
-    status = InstanceStatus("Ready", conditions, declared=Declared(1, 0, paused=paused), observed_at=at)
+    status = InstanceStatus(
+        "Ready", conditions, declared=DesiredState(shards=1, replicas=0, paused=paused), observed_at=at
+    )
     write_status(api, "valkey", "sessions", OWNER, status)
     fake.fault = lambda _method, path: 403 if "/pods" in path else None
     done = run(fake, tmp_path, "-n", "valkey")
@@ -506,7 +544,7 @@ def test_it_shows_the_architecture_and_what_is_in_order(api: Api, fake: FakeApi,
     [("prod", True), ("valkey/prod", True), ("acme/valkey/prod", True), ("dev", False), ("other/prod", False)],
 )
 def test_the_instances_of_one_stack(api: Api, fake: FakeApi, tmp_path: Path, stack: str, shown: bool) -> None:  # noqa: FBT001
-    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", declared=Declared(1, 0)))
+    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", declared=DesiredState(shards=1, replicas=0)))
     done = run(fake, tmp_path, "-n", "valkey", "--stack", stack, "--transport", "direct")
     assert ("valkey/sessions" in done.output) == shown
     assert (f"No instance of stack {stack} in namespace valkey" in done.output) != shown

@@ -5,16 +5,16 @@ import time
 
 import pytest
 
+from tests.desired_states import cluster_state
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import SETS, workload
 from valkeyctl.dataplane.model import Spec
 from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_cluster_state import DeclaredState, read_declared, write_declared
+from valkeyctl.kube.desired_state import ClusterSection, DesiredState, read_desired_state, write_desired_state
 from valkeyctl.kube.errors import ApiNotFound
 from valkeyctl.kube.status import (
-    Declared,
     InstanceStatus,
     Recorder,
     ensure_status,
@@ -37,7 +37,7 @@ SEEN = InstanceStatus(
 
 
 def test_what_is_ups_to_say_stays(api: Api) -> None:
-    declared = Declared(3, 1, layout={"s0": "0-5460"})
+    declared = DesiredState(shards=3, replicas=1, cluster=ClusterSection(layout={"s0": "0-5460"}))
     write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True, declared=declared))
     mark_destroying(api, "valkey", "sessions", OWNER)
     write_seen(api, "valkey", "sessions", SEEN)
@@ -71,12 +71,10 @@ def test_ensuring_a_status_changes_none_that_is_there(api: Api, fake: FakeApi) -
 
 def test_what_is_being_destroyed_is_declared_no_more_and_leaves_no_trace(api: Api, fake: FakeApi) -> None:
     write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True))
-    write_declared(
-        api, "valkey", "sessions", DeclaredState(OWNER, Spec("sessions", 1, 0, planned_layout(1), formed=True))
-    )
+    write_desired_state(api, "valkey", cluster_state(OWNER, Spec("sessions", 1, 0, planned_layout(1), formed=True)))
     mark_destroying(api, "valkey", "sessions", OWNER)
-    assert read_declared(api, "valkey", "sessions") is None
-    write_declared(api, "valkey", "sessions", DeclaredState(OWNER, Spec("sessions", 1, 0, planned_layout(1))))
+    assert read_desired_state(api, "valkey", "sessions") is None
+    write_desired_state(api, "valkey", cluster_state(OWNER, Spec("sessions", 1, 0, planned_layout(1))))
     remove_traces(api, "valkey", "sessions", {OWNER})
     assert STATUS not in fake.objects
     assert DECLARED not in fake.objects

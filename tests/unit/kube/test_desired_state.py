@@ -1,70 +1,190 @@
-"""What `up` declares of a dataset for its agents, and how they read it."""
+"""What is declared reaches the agents as it is, and nobody acts on what isn't understood."""
 
-from __future__ import annotations
-
-from dataclasses import replace
+import json
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
 
 import pytest
 
+from tests.desired_states import cluster_state, group_state
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.slots import parse_layout, planned_layout
+from valkeyctl.kube import desired_state, status
 from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_cluster_state import write_declared_dataset
 from valkeyctl.kube.desired_state import (
+    FORMAT,
     KEY,
-    DeclaredDataset,
-    DeclaredSentinels,
-    DeclaredUnreadable,
+    DesiredState,
+    ReplicationSection,
+    SentinelConfig,
     declared_architecture,
-    parse_declared_dataset,
-    read_declared_dataset,
-    render_declared_dataset,
+    delete_desired_state,
+    ensure_desired_state,
+    parse_desired_state,
+    read_desired_state,
+    render_desired_state,
+    write_desired_state,
 )
+from valkeyctl.kube.errors import ApiBusy, DesiredStateError
+from valkeyctl.operations import props
+from valkeyctl.operations.props import Declaration
 
-SENTINELS = DeclaredSentinels("valkey.sessions", (Address("one", 26379), Address("two", 26380)), 2, 2000, 10000, 1)
-PLAIN = DeclaredDataset("acme/valkey/prod/sessions", "sessions", "replica", 2)
-STATES = {
+PATH = "/api/v1/namespaces/valkey/configmaps/sessions-declared"
+OWNER = "acme/valkey/prod/sessions"
+SPEC = Spec("sessions", 3, 1, planned_layout(3), formed=True, node_timeout_ms=5000)
+STATES = [
+    cluster_state(OWNER, SPEC),
+    cluster_state(OWNER, replace(SPEC, persistent=True, takeover_after_s=30.0), port=7000),
+    cluster_state(OWNER, Spec("sessions", 1, 0, planned_layout(1), node_timeout_ms=None), heal=False),
+    cluster_state(OWNER, SPEC, paused=True),
+    cluster_state(OWNER, replace(SPEC, layout=parse_layout({0: "0-16383", 1: "", 2: ""}), explicit=True)),
+]
+
+
+@pytest.mark.parametrize("state", STATES)
+def test_it_is_read_as_it_was_written(api: Api, state: DesiredState) -> None:
+    write_desired_state(api, "valkey", state)
+    write_desired_state(api, "valkey", state)
+    assert read_desired_state(api, "valkey", "sessions") == state
+
+
+def test_agents_heal_neither_where_that_is_switched_off_nor_what_is_paused() -> None:
+    assert cluster_state(OWNER, SPEC).may_heal
+    assert not cluster_state(OWNER, SPEC, heal=False).may_heal
+    assert not cluster_state(OWNER, SPEC, paused=True).may_heal
+
+
+def test_consent_to_a_loss_of_data_is_for_one_run_and_reaches_no_agent(api: Api, fake: FakeApi) -> None:
+    state = cluster_state(OWNER, SPEC)
+    write_desired_state(api, "valkey", Declaration(**vars(state), allow_data_loss=True, kubeconfig="very-secret"))
+    assert not re.search("allow_data_loss|very-secret", fake.objects[PATH]["data"][KEY])
+    assert read_desired_state(api, "valkey", "sessions") == cluster_state(OWNER, SPEC)
+
+
+def test_nothing_is_declared_before_the_first_up_comes_to_it(api: Api, fake: FakeApi) -> None:
+    assert read_desired_state(api, "valkey", "sessions") is None
+    ensure_desired_state(api, "valkey", "sessions", OWNER)
+    assert PATH in fake.objects
+    assert read_desired_state(api, "valkey", "sessions") is None
+    write_desired_state(api, "valkey", STATES[0])
+    ensure_desired_state(api, "valkey", "sessions", OWNER)
+    assert read_desired_state(api, "valkey", "sessions") == STATES[0], "what is declared stays"
+
+
+def test_what_is_being_destroyed_is_not_declared_any_more(api: Api, fake: FakeApi) -> None:
+    write_desired_state(api, "valkey", STATES[0])
+    delete_desired_state(api, "valkey", "sessions", "acme/valkey/prod/other")
+    assert PATH in fake.objects, "it belongs to somebody else"
+    delete_desired_state(api, "valkey", "sessions", OWNER)
+    delete_desired_state(api, "valkey", "sessions", OWNER)
+    assert PATH not in fake.objects
+
+
+def test_an_api_server_that_fails_is_not_read_as_nothing_declared(api: Api, fake: FakeApi) -> None:
+    write_desired_state(api, "valkey", STATES[0])
+    fake.fault = lambda _method, _path: 503
+    with pytest.raises(ApiBusy):
+        read_desired_state(api, "valkey", "sessions")
+
+
+def written(**changes: object) -> str:
+    told = {"format": FORMAT, "shards": 1, "replicas": 0, "cluster": {"layout": {"s0": "0-16383"}}}
+    return json.dumps({**told, **changes})
+
+
+def test_what_a_later_version_adds_is_passed_over(api: Api, fake: FakeApi) -> None:
+    fake.put(PATH, {"data": {KEY: written(users=["ann"])}})
+    found = read_desired_state(api, "valkey", "sessions")
+    assert found is not None
+    assert found.spec == Spec("sessions", 1, 0, planned_layout(1))
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "{",
+        "[]",
+        "{}",
+        written(format=3),
+        written(shards=0),
+        written(shards=2),
+        written(cluster={"layout": {"s0": "0-100"}}),
+        written(cluster={"layout": {"zero": "0-16383"}}),
+        written(cluster={"layout": None}),
+        written(cluster={"layout": {"s0": "0-16383"}, "takeover_after_s": "soon"}),
+        written(cluster={"layout": {"s0": "0-16383"}, "takeover_after_s": 0}),
+        written(cluster=None),
+        written(replication={}),
+        written(architecture="replica"),
+        written(heal="no"),
+    ],
+)
+def test_what_is_not_understood_is_said_and_never_guessed(api: Api, fake: FakeApi, text: str) -> None:
+    fake.put(PATH, {"data": {KEY: text}})
+    with pytest.raises(DesiredStateError, match=r"sessions-declared is invalid.*pulumi up"):
+        read_desired_state(api, "valkey", "sessions")
+
+
+SENTINELS = SentinelConfig(
+    name="valkey.sessions",
+    hosts=("one:26379", "two:26380"),
+    replicas=2,
+    quorum=2,
+    down_after_ms=2000,
+    ids={0: "a" * 40},
+)
+PLAIN = group_state("acme/valkey/prod/sessions", "sessions", "replica", 2)
+GROUPS = {
     "plain": PLAIN,
-    "by a Lease": replace(PLAIN, automatic_failover_s=10, formed=True, persistent=True, port=7000),
-    "wished": replace(PLAIN, primary=2, heal=False),
+    "by a Lease": replace(
+        PLAIN, replication=ReplicationSection(automatic_failover_s=10), formed=True, persistent=True, port=7000
+    ),
+    "wished": replace(PLAIN, replication=ReplicationSection(primary_ordinal=2), heal=False),
     "paused": replace(PLAIN, paused=True),
-    "watched": replace(PLAIN, architecture="failover", sentinels=SENTINELS),
+    "watched": replace(PLAIN, architecture="failover", replication=ReplicationSection(sentinel=SENTINELS)),
 }
 
 
-@pytest.mark.parametrize("state", STATES.values(), ids=STATES)
-def test_what_is_written_is_read_again(fake: FakeApi, api: Api, state: DeclaredDataset) -> None:
-    assert read_declared_dataset(api, "valkey", "sessions") is None
-    write_declared_dataset(api, "valkey", state)
-    write_declared_dataset(api, "valkey", state)
-    assert read_declared_dataset(api, "valkey", "sessions") == state
+@pytest.mark.parametrize("state", GROUPS.values(), ids=GROUPS)
+def test_what_is_written_is_read_again(fake: FakeApi, api: Api, state: DesiredState) -> None:
+    assert read_desired_state(api, "valkey", "sessions") is None
+    write_desired_state(api, "valkey", state)
+    write_desired_state(api, "valkey", state)
+    assert read_desired_state(api, "valkey", "sessions") == state
     known = fake.objects["/api/v1/namespaces/valkey/configmaps/sessions-declared"]
     assert declared_architecture(known) == state.architecture
     assert known["metadata"]["labels"]["app.kubernetes.io/component"] == state.architecture
 
 
 def test_what_isn_t_understood_is_no_declaration() -> None:
-    text = render_declared_dataset(PLAIN)
-    for wrong in ('{"format": 2}', "nonsense", text.replace('"replica"', '"cluster"'), text.replace("2", "17")):
-        with pytest.raises(DeclaredUnreadable, match="sessions-declared is not understood"):
-            parse_declared_dataset({"metadata": {}, "data": {KEY: wrong}}, "sessions")
-    assert parse_declared_dataset({"metadata": {}, "data": {}}, "sessions") is None
+    text = render_desired_state(PLAIN)
+    for wrong in (
+        '{"format": 3}',
+        "nonsense",
+        text.replace('"replica"', '"cluster"'),
+        text.replace('"replicas": 2', '"replicas": 17'),
+    ):
+        with pytest.raises(DesiredStateError, match="sessions-declared is invalid"):
+            parse_desired_state({"metadata": {}, "data": {KEY: wrong}}, "sessions")
+    assert parse_desired_state({"metadata": {}, "data": {}}, "sessions") is None
 
 
 def test_keys_of_a_later_version_are_passed_over() -> None:
-    text = render_declared_dataset(PLAIN).replace('"format"', '"later": {"a": 1}, "format"')
+    text = render_desired_state(PLAIN).replace('"format"', '"later": {"a": 1}, "format"')
     known = {"metadata": {"annotations": {"valkeyctl/owner": PLAIN.owner}}, "data": {KEY: text}}
-    assert parse_declared_dataset(known, "sessions") == PLAIN
+    assert parse_desired_state(known, "sessions") == PLAIN
 
 
 def test_members_and_what_can_t_be() -> None:
     assert PLAIN.members == (Member(0, 0), Member(0, 1), Member(0, 2))
-    assert not STATES["paused"].may_heal
-    assert not STATES["wished"].may_heal
-    with pytest.raises(ValueError, match="no member s0-3"):
-        replace(PLAIN, primary=3)
-    with pytest.raises(ValueError, match="replica or failover"):
-        replace(PLAIN, architecture="cluster")
+    assert not GROUPS["paused"].may_heal
+    assert not GROUPS["wished"].may_heal
+    with pytest.raises(ValueError, match="s0-3"):
+        replace(PLAIN, replication=ReplicationSection(primary_ordinal=3))
+    with pytest.raises(DesiredStateError, match="expected a cluster"):
+        _ = PLAIN.spec
 
 
 @pytest.mark.parametrize(
@@ -72,3 +192,43 @@ def test_members_and_what_can_t_be() -> None:
 )
 def test_the_architecture_of_what_is_there(known: dict[str, object] | None, architecture: str) -> None:
     assert declared_architecture(known) == architecture
+
+
+@dataclass(frozen=True)
+class User:
+    name: str
+    rules: tuple[str, ...] = ()
+    quotas: Mapping[str, int] | None = None
+
+
+def test_a_field_added_to_the_record_is_an_input_and_reaches_the_agents(
+    api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A new spec key needs no change to the resources, their diff, the ConfigMap or the status."""
+
+    @dataclass(frozen=True, kw_only=True)
+    class WithUsers(DesiredState):
+        users: tuple[User, ...] = ()
+
+    @dataclass(frozen=True, kw_only=True)
+    class InputsWithUsers(Declaration, WithUsers):
+        pass
+
+    olds = {"instance": "sessions", "architecture": "replica", "replicas": 1.0}
+    news = {**olds, "users": [{"name": "ann", "rules": ["+get"], "quotas": {"keys": 5.0}}]}
+    with pytest.raises(TypeError, match="users"):
+        props.checked_inputs(news)
+    monkeypatch.setattr(desired_state, "DesiredState", WithUsers)
+    monkeypatch.setattr(status, "DesiredState", WithUsers)
+    monkeypatch.setattr(props, "Declaration", InputsWithUsers)
+
+    assert props.changed(olds, props.checked_inputs(news), props.input_keys()) == ["users"]
+    published = props.declaration_of(news).published(formed=False)
+    write_desired_state(api, "valkey", published)
+    status.write_status(api, "valkey", "sessions", OWNER, status.InstanceStatus("Ready", declared=published))
+
+    found, recorded = read_desired_state(api, "valkey", "sessions"), status.read_status(api, "valkey", "sessions")
+    assert isinstance(found, WithUsers)
+    assert found.users == (User("ann", ("+get",), {"keys": 5}),)
+    assert recorded is not None
+    assert recorded.declared == found

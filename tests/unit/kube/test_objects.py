@@ -12,11 +12,11 @@ from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube import status
 from valkeyctl.kube.client import Api
+from valkeyctl.kube.desired_state import ClusterSection, DesiredState
 from valkeyctl.kube.errors import ApiBusy, ApiConflict, ApiError, OwnedByOthers, SecretMissing
 from valkeyctl.kube.ownership import Foreign, Wanted, foreign, plural_of, refuse_foreign, remove_owned
 from valkeyctl.kube.secrets import ALPHABET, ensure_password, generate, read_credentials
 from valkeyctl.kube.status import (
-    Declared,
     InstanceStatus,
     Recorder,
     mark_destroying,
@@ -52,7 +52,13 @@ FULL = InstanceStatus(
     done=("s0-0: meet s0-1",),
     failure="it did not work",
     formed=True,
-    declared=Declared(1, 1, 6379, {"s0": "0-16383"}, {"user": None, "secretName": "a", "key": "b"}),
+    declared=DesiredState(
+        shards=1,
+        replicas=1,
+        port=6379,
+        cluster=ClusterSection(layout={"s0": "0-16383"}),
+        credentials={"user": None, "secretName": "a", "key": "b"},
+    ),
     observed_at="2026-01-01T00:00:00Z",
     owner=OWNER,
 )

@@ -17,18 +17,12 @@ from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.sentinel.model import Parameters, sentinel
 from valkeyctl.dataplane.tls import Certificates
 from valkeyctl.kube.client import Api
+from valkeyctl.kube.desired_state import Members, SentinelConfig
 from valkeyctl.kube.discovery import SentinelDirectory, SentinelHosts
 from valkeyctl.kube.errors import SecretMissing, StatusNotBelieved
-from valkeyctl.kube.replication import (
-    Members,
-    Watch,
-    address_of,
-    described,
-    former_side_of,
-    sentinel_spec,
-    watch_in_status,
-    watch_of,
-)
+from valkeyctl.kube.replication import former_side_of, sentinel_spec, watch_in_status
+from valkeyctl.kube.serialization import encode
+from valkeyctl.operations.props import watch_of
 
 LABELS = {"app.kubernetes.io/name": "valkey-sentinel", "app.kubernetes.io/instance": "sessions"}
 TOLD: dict[str, Any] = {
@@ -72,7 +66,7 @@ def test_what_pulumi_passes_is_read_and_written_down_again() -> None:
     assert watch.parameters == Parameters(2000, 30000, 1)
     assert watch.ids == {0: "a" * 40}
     assert watch.own
-    assert watch_of(json.loads(json.dumps(described(watch))), "elsewhere") == watch
+    assert watch_of(json.loads(json.dumps(encode(watch))), "elsewhere") == watch
     assert watch_of(None, "valkey") is None
 
 
@@ -89,14 +83,14 @@ def test_what_pulumi_passes_is_read_and_written_down_again() -> None:
 def test_who_may_write_the_status_gets_no_secret_by_it(changed: dict[str, Any]) -> None:
     """Agents may; whoever reads it then signs in as somebody who may read every Secret."""
     assert watch_in_status(None, "valkey", "sessions") is None
-    assert watch_in_status(TOLD, "valkey", "sessions") == watch_of(TOLD, "valkey")
+    assert watch_in_status(watch_of(TOLD, "valkey"), "valkey", "sessions") == watch_of(TOLD, "valkey")
     with pytest.raises(StatusNotBelieved, match="ConfigMap sessions-status"):
-        watch_in_status({**TOLD, **changed}, "valkey", "sessions")
+        watch_in_status(watch_of({**TOLD, **changed}, "valkey"), "valkey", "sessions")
 
 
 def test_another_count_or_quorum_is_the_same_set() -> None:
     watch = watch_of(TOLD, "valkey")
-    assert isinstance(watch, Watch)
+    assert isinstance(watch, SentinelConfig)
     assert watch.is_same_set(replace(watch, replicas=5, quorum=3, hosts=()))
     assert not watch.is_same_set(replace(watch, namespace="other"))
     assert not watch.is_same_set(replace(watch, name="other.sessions"))
@@ -160,4 +154,6 @@ def test_sentinels_that_are_known_by_their_hosts_alone() -> None:
     found = SentinelHosts(("one.example:26379", "[2001:db8::1]:26380"))()
     assert found[sentinel(1)].address == "2001:db8::1"
     assert (found[sentinel(0)].address, found[sentinel(0)].port) == ("one.example", 26379)
-    assert address_of("[2001:db8::1]:26380") == Address("2001:db8::1", 26380)
+    assert SentinelConfig(name="a", hosts=("[2001:db8::1]:26380",), replicas=1, quorum=1).addresses[0] == Address(
+        "2001:db8::1", 26380
+    )

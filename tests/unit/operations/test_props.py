@@ -31,10 +31,10 @@ def test_floats_become_whole_numbers() -> None:
     assert (declaration.shards, declaration.replicas, declaration.port) == (3, 1, 6379)
     assert isinstance(declaration.shards, int)
     assert [len(slots) for slots in declaration.layout] == [5461, 5461, 5462]
-    assert not declaration.explicit
+    assert not declaration.spec.explicit
     assert declaration.timeout_s == 90.0
-    assert declaration.node_timeout_ms == 5000
-    assert isinstance(declaration.node_timeout_ms, int)
+    assert declaration.spec.node_timeout_ms == 5000
+    assert isinstance(declaration.spec.node_timeout_ms, int)
 
 
 def test_what_is_missing_has_its_default() -> None:
@@ -42,7 +42,7 @@ def test_what_is_missing_has_its_default() -> None:
     assert (declaration.port, declaration.timeout_s, declaration.credentials) == (6379, 600.0, None)
     assert not declaration.spread_primaries
     assert not declaration.prefer_ordinal_zero
-    assert declaration.node_timeout_ms is None, "a running server's timeout is then left alone"
+    assert declaration.spec.node_timeout_ms is None, "a running server's timeout is then left alone"
     assert place_of({}).transport == "portForward"
 
 

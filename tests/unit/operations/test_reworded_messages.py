@@ -28,11 +28,12 @@ from valkeyctl.dataplane.steps import AssignSlots, CompletedStep, DropSlots, Tak
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube import pods
 from valkeyctl.kube.client import connect
+from valkeyctl.kube.desired_state import DesiredState
 from valkeyctl.kube.discovery import Directory
 from valkeyctl.kube.errors import ApiBusy
 from valkeyctl.kube.pod_diagnosis import advice, trouble, why_silent
 from valkeyctl.kube.pods import PodFacts
-from valkeyctl.kube.status import Declared, FailureDetails, InstanceStatus, read_status
+from valkeyctl.kube.status import FailureDetails, InstanceStatus, read_status
 from valkeyctl.kube.workloads import evict
 from valkeyctl.operations import paused, update
 from valkeyctl.operations.progress import ProgressReporter
@@ -125,7 +126,7 @@ def test_the_lease_is_freed_only_while_the_primary_is_undecided(
 def test_status_omits_waits_for_pods_that_cannot_start() -> None:
     report: Any = SimpleNamespace(phase=Phase.DEGRADED, conditions=(), server_version="")
     todo = [PlanLine(TEXT, wait_reason=WaitReason.POD_MISSING), PlanLine("wait until it has a running Pod")]
-    found = collect.Found("valkey", "sessions", None, Declared(1, 0))
+    found = collect.Found("valkey", "sessions", None, DesiredState(shards=1, replicas=0))
     assert collect._answer(found, "", report, [BAD_IMAGE], outcomes={}, members=(), todo=todo).todo == (todo[1],)
 
 

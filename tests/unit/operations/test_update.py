@@ -10,9 +10,9 @@ import pytest
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.slots import planned_layout
+from valkeyctl.dataplane.slots import describe_layout, planned_layout
 from valkeyctl.operations import update
-from valkeyctl.operations.props import Declaration, Place
+from valkeyctl.operations.props import Declaration, Place, declaration_of
 from valkeyctl.providers.pulumi_compat import Engine
 
 STATUS = "/api/v1/namespaces/valkey/configmaps/sessions-status"
@@ -35,5 +35,9 @@ def test_what_was_there_is_read_under_the_lease(fake: FakeApi, monkeypatch: pyte
     monkeypatch.setattr(update, "open_session", opened)
     place = Place("valkey", "sessions", "o", kubeconfig=fake.kubeconfig)
     with pytest.raises(ValkeyctlError, match="far enough"):
-        update.run(Declaration(place, 3, 1, planned_layout(3), explicit=False), Engine(None), lambda _: None)
+        update.run(
+            declaration_of({**vars(place), "shards": 3, "replicas": 1, "layout": describe_layout(planned_layout(3))}),
+            Engine(None),
+            lambda _: None,
+        )
     assert told == [True]

@@ -13,9 +13,10 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.slots import describe_layout, planned_layout
+from valkeyctl.kube.desired_state import DesiredState
 from valkeyctl.kube.errors import ApiUnreachable, OwnedByOthers
 from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION
-from valkeyctl.kube.status import Declared, InstanceStatus, parse_status, render_status
+from valkeyctl.kube.status import InstanceStatus, parse_status, render_status
 from valkeyctl.operations.preflight.immutable import ChangeRefused
 from valkeyctl.operations.teardown import REMEMBERED_ANNOTATION
 from valkeyctl.providers import failover, slots
@@ -454,7 +455,10 @@ def test_namespace_and_password_come_and_go(fake: FakeApi) -> None:
     assert fake.objects == {}
 
 
-RUNS, RESTS = (InstanceStatus(phase, declared=Declared(1, 0, persistent=False)) for phase in ("Ready", "Paused"))
+RUNS, RESTS = (
+    InstanceStatus(phase, declared=DesiredState(shards=1, replicas=0, persistent=False))
+    for phase in ("Ready", "Paused")
+)
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from typing import Protocol
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.dataplane.candidates import Kind
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.desired_state import DeclaredDataset
+from valkeyctl.kube.desired_state import DesiredState
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The interface through which the rest of the agent learns which member is the primary.
@@ -116,7 +116,7 @@ HEARD_S = 1.0
 
 
 def start_as(  # noqa: PLR0911  (one return per case)
-    declared: DeclaredDataset | None, me: MemberStatus, told: Told, waited_s: float, *, followed: bool
+    declared: DesiredState | None, me: MemberStatus, told: Told, waited_s: float, *, followed: bool
 ) -> StartAs | Wait:
     """Decide how a server starts in manual mode. Pure.
 
@@ -143,7 +143,7 @@ def start_as(  # noqa: PLR0911  (one return per case)
     return StartAs("nobody tells of a primary")
 
 
-def _start_single_member(declared: DeclaredDataset, me: MemberStatus) -> StartAs:
+def _start_single_member(declared: DesiredState, me: MemberStatus) -> StartAs:
     """Start the only member as the primary, unless its persistent volume has lost its data."""
     if declared.persistent and me.data.kind is Kind.NOTHING:
         return StartAs("its disk is empty, and it has had data")
@@ -155,7 +155,7 @@ class ManualMode:
 
     def __init__(
         self,
-        declared: Callable[[], DeclaredDataset | None],
+        declared: Callable[[], DesiredState | None],
         followed: Callable[[], bool],
         hand_over: Callable[[float], str],
     ) -> None:

@@ -29,7 +29,7 @@ from valkeyctl.agent.replication.desired_state import DesiredStateCache
 from valkeyctl.agent.self_report import ReplicationStatusReporter
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY, asks_another
-from valkeyctl.kube.desired_state import DeclaredSentinels
+from valkeyctl.kube.desired_state import SentinelConfig
 
 PRIORITY = "replica-priority"
 SOON_S, LATER_S = 0.2, 2.0
@@ -137,8 +137,8 @@ class SentinelMode:
         With `by_any`, previous passwords are tried too, because the Sentinels get a new one only from `pulumi up`.
         """
         spec = self._sentinel_spec
-        addresses = self._parts.environment.sentinels if spec is None else spec.sentinels
-        size = 0 if spec is None else len(spec.sentinels)
+        addresses = self._parts.environment.sentinels if spec is None else spec.addresses
+        size = 0 if spec is None else len(spec.addresses)
         passwords = self._passwords()
         began_at = time.monotonic()
         quorum = sentinel_client.ask(
@@ -346,9 +346,9 @@ class SentinelMode:
         )
 
     @property
-    def _sentinel_spec(self) -> DeclaredSentinels | None:
+    def _sentinel_spec(self) -> SentinelConfig | None:
         declared = self._parts.known.declared
-        return None if declared is None else declared.sentinels
+        return None if declared is None else declared.watch
 
     @property
     def _name(self) -> str:
@@ -375,10 +375,10 @@ class SentinelMode:
 
     def _find_troubles(self, found: SentinelQuorum) -> Iterator[str]:
         env, declared = self._parts.environment, self._parts.known.declared
-        if declared is None or declared.sentinels is None:
+        if declared is None or declared.watch is None:
             return
         replies = {reply.sentinel: reply for reply in found.words}
-        for at in declared.sentinels.sentinels:
+        for at in declared.watch.addresses:
             reply = replies.get(at)
             if reply is None:
                 yield f"the Sentinel {at} does not answer"
@@ -386,7 +386,7 @@ class SentinelMode:
                 yield f"the Sentinel {at} does not monitor it"
             elif self._parts.known.member_at(reply.named.host) != env.member:
                 yield f"the Sentinel {at} monitors {reply.named}"
-            elif reply.others != len(declared.sentinels.sentinels) - 1:
+            elif reply.others != len(declared.watch.addresses) - 1:
                 yield f"the Sentinel {at} knows {reply.others} others"
             elif reply.refused:
                 yield f"the Sentinel {at} is refused by a replica or another Sentinel"

@@ -26,7 +26,7 @@ from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.slots import describe_layout, uncovered
 from valkeyctl.dataplane.steps import TakeOver
 from valkeyctl.dataplane.view import Condition, Phase, View
-from valkeyctl.kube.desired_cluster_state import DeclaredState
+from valkeyctl.kube.desired_state import DesiredState
 from valkeyctl.kube.discovery import NamedDirectory, with_blank
 from valkeyctl.kube.errors import KubeError
 from valkeyctl.kube.pod_diagnosis import pod_conditions, trouble
@@ -253,7 +253,7 @@ class ClusterReconciler:
 
     _view: View
 
-    def __init__(self, state: DeclaredState, reporter: ReconcileReporter, dialer: Dialer) -> None:
+    def __init__(self, state: DesiredState, reporter: ReconcileReporter, dialer: Dialer) -> None:
         self._reporter, self._dialer = reporter, dialer
         # No operator has previewed an agent's plan, so an agent only finishes slot migrations that have already begun.
         self._spec = replace(state.spec, formed=state.spec.formed or reporter.status.formed, may_move=False)

@@ -32,10 +32,10 @@ from valkeyctl.dataplane.replication.plan import Action, Demote, Promote, Switch
 from valkeyctl.dataplane.sentinel.apply import converge as reconcile_sentinels
 from valkeyctl.dataplane.sentinel.conditions import SentinelReport
 from valkeyctl.dataplane.sentinel.conditions import report as sentinel_report
-from valkeyctl.dataplane.sentinel.model import OPERATOR, SENTINEL, Parameters, SentinelSpec, sentinel
+from valkeyctl.dataplane.sentinel.model import OPERATOR, SENTINEL, SentinelSpec, sentinel
 from valkeyctl.dataplane.sentinel.observe import observe as observe_sentinels
 from valkeyctl.dataplane.view import Condition, Phase, Unreachable
-from valkeyctl.kube.desired_state import DeclaredDataset, DeclaredSentinels
+from valkeyctl.kube.desired_state import DesiredState, SentinelConfig
 from valkeyctl.kube.endpointslices import ensure_endpoints
 from valkeyctl.kube.errors import KubeError
 from valkeyctl.kube.replication import EndpointUpdater, endpoints_condition, wanted_endpoints
@@ -120,11 +120,11 @@ class FailoverHooks:
     sentinels: SentinelReconciler | None = None
 
 
-def heal_replication(context: ReconcileContext[DeclaredDataset], failover: FailoverHooks) -> ReconcileResult:
+def heal_replication(context: ReconcileContext[DesiredState], failover: FailoverHooks) -> ReconcileResult:
     """Reconcile the replication group and report the result. See `heal`."""
     env = context.runtime.environment
 
-    def create(state: DeclaredDataset, reporter: ReconcileReporter, dialer: Dialer) -> ReplicationReconciler | Outcome:
+    def create(state: DesiredState, reporter: ReconcileReporter, dialer: Dialer) -> ReplicationReconciler | Outcome:
         if not _has_desired_mode(env, state):
             return Outcome.OUTDATED
         spec = ReplicationSpec(
@@ -147,13 +147,13 @@ def heal_replication(context: ReconcileContext[DeclaredDataset], failover: Failo
     return heal(context, create)
 
 
-def _has_desired_mode(environment: Environment, state: DeclaredDataset) -> bool:
+def _has_desired_mode(environment: Environment, state: DesiredState) -> bool:
     """Return whether this Pod has the failover mode of the spec. While the mode changes, old Pods must not act."""
     pod_mode = (environment.architecture, environment.automatic_failover_s is not None)
     return pod_mode == (state.architecture, state.automatic_failover_s is not None)
 
 
-def _last_primary(status: InstanceStatus, state: DeclaredDataset) -> int | None:
+def _last_primary(status: InstanceStatus, state: DesiredState) -> int | None:
     """Return the ordinal of the primary in the status, or None if it is unknown or no longer in the spec."""
     pod = status.primaries.get(SHARD, "")
     ordinal = pod.rpartition("-")[2]
@@ -165,7 +165,7 @@ class ReplicationReconciler:
     """The `Reconciler` of a replication group and its Sentinels."""
 
     _reporter: ReconcileReporter
-    _state: DeclaredDataset
+    _state: DesiredState
     _spec: ReplicationSpec
     _dialer: Dialer
     _failover: FailoverHooks
@@ -298,7 +298,7 @@ class SentinelReconciler:
     password: Callable[[], bytes]
     primary: Callable[[], Member | None]
 
-    def observe(self, state: DeclaredDataset, servers: Mapping[Member, Endpoint]) -> SentinelReport:
+    def observe(self, state: DesiredState, servers: Mapping[Member, Endpoint]) -> SentinelReport:
         """Observe the Sentinels without changing anything."""
         sentinels = _desired_sentinels(state)
         spec = self._spec(state, sentinels)
@@ -309,7 +309,7 @@ class SentinelReconciler:
 
     def reconcile(
         self,
-        state: DeclaredDataset,
+        state: DesiredState,
         servers: Callable[[], Mapping[Member, Endpoint]],
         *,
         deadline_s: float,
@@ -344,8 +344,8 @@ class SentinelReconciler:
 
     def _spec(
         self,
-        state: DeclaredDataset,
-        sentinels: DeclaredSentinels,
+        state: DesiredState,
+        sentinels: SentinelConfig,
         primary: Member | None = None,
         wanted: Member | None = None,
     ) -> SentinelSpec:
@@ -353,10 +353,10 @@ class SentinelReconciler:
         return SentinelSpec(
             sentinels.name,
             {member: Address(self.environment.host_of(member), state.port) for member in state.members},
-            len(sentinels.sentinels),
+            len(sentinels.addresses),
             sentinels.quorum,
             primary=primary if primary in state.members else None,
-            parameters=Parameters(sentinels.down_after_ms, sentinels.failover_timeout_ms, sentinels.parallel_syncs),
+            parameters=sentinels.parameters,
             user=SENTINEL,
             authenticated=True,
             # `pulumi up` has already validated the quorum and shown it in the preview.
@@ -374,16 +374,16 @@ class SentinelReconciler:
         return DirectDialer(Credentials(None, self.password().decode(), certificates(self.environment)))
 
 
-def _desired_sentinels(state: DeclaredDataset) -> DeclaredSentinels:
-    if state.sentinels is None:
+def _desired_sentinels(state: DesiredState) -> SentinelConfig:
+    if state.watch is None:
         raise ValkeyctlError("the desired state lists no Sentinels", remedy="Run `pulumi up` to publish it again.")
-    return state.sentinels
+    return state.watch
 
 
-def _resolve_sentinels(sentinels: DeclaredSentinels) -> dict[Member, Endpoint]:
+def _resolve_sentinels(sentinels: SentinelConfig) -> dict[Member, Endpoint]:
     """Resolve the Sentinels' host names to endpoints. Names that do not resolve are omitted."""
     endpoints: dict[Member, Endpoint] = {}
-    for ordinal, announced in enumerate(sentinels.sentinels):
+    for ordinal, announced in enumerate(sentinels.addresses):
         try:
             address = str(socket.getaddrinfo(announced.host, announced.port, type=socket.SOCK_STREAM)[0][4][0])
         except OSError:

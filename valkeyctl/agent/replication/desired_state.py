@@ -8,7 +8,7 @@ from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.desired_state import KEY, DeclaredDataset, parse_declared_dataset
+from valkeyctl.kube.desired_state import KEY, DesiredState, parse_desired_state
 
 
 class DesiredStateCache:
@@ -22,18 +22,18 @@ class DesiredStateCache:
         """Create an empty cache. `addresses` returns the known addresses of the other members."""
         self._environment = environment
         self._addresses = addresses
-        self._from_api: DeclaredDataset | None = None
-        self._mounted_at_read: DeclaredDataset | None = None
+        self._from_api: DesiredState | None = None
+        self._mounted_at_read: DesiredState | None = None
         self.empty = False
         """Whether the instance's status, when last read, reported a dataset without keys."""
 
-    def learn(self, declared: DeclaredDataset | None) -> None:
-        """Store a desired state that was read from the API server. None is ignored."""
-        if declared is not None:
+    def learn(self, declared: DesiredState | None) -> None:
+        """Store a desired state that was read from the API server. None and a cluster's state are ignored."""
+        if declared is not None and declared.replication is not None:
             self._from_api, self._mounted_at_read = declared, self._read_mounted()
 
     @property
-    def declared(self) -> DeclaredDataset | None:
+    def declared(self) -> DesiredState | None:
         """Return the latest known desired state, or None if there is none."""
         mounted = self._read_mounted()
         return mounted if self._from_api is None or mounted not in (None, self._mounted_at_read) else self._from_api
@@ -62,9 +62,10 @@ class DesiredStateCache:
         """Return the primary in the Sentinels' newest configuration, or None if it is uncertain or foreign."""
         return self.member_at(found.named.host) if found.is_sure and found.named is not None else None
 
-    def _read_mounted(self) -> DeclaredDataset | None:
+    def _read_mounted(self) -> DesiredState | None:
         try:
             text = self._environment.declared.read_text()
-            return parse_declared_dataset({"data": {KEY: text}}, self._environment.instance)
+            state = parse_desired_state({"data": {KEY: text}}, self._environment.instance)
         except (OSError, ValkeyctlError):
             return None
+        return state if state is not None and state.replication is not None else None

@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from valkeyctl.kube.client import Api, Object, path_of, terminating
-from valkeyctl.kube.desired_state import declared_architecture
+from valkeyctl.kube.desired_state import SentinelConfig, declared_architecture
 from valkeyctl.kube.discovery import Directory, SentinelDirectory, shard_of
 from valkeyctl.kube.errors import ApiError, KubeError
 from valkeyctl.kube.labels import (
@@ -25,7 +25,6 @@ from valkeyctl.kube.labels import (
     status_name,
 )
 from valkeyctl.kube.ownership import Wanted, find, owner_of, refuse_foreign
-from valkeyctl.kube.replication import Watch, watch_of
 from valkeyctl.kube.secrets import running_servers, runs
 from valkeyctl.kube.status import parse_status, read_status
 from valkeyctl.kube.workloads import Orphan, delete_now, find_orphans
@@ -46,7 +45,7 @@ from valkeyctl.operations.preflight.storage import (
 )
 from valkeyctl.operations.preflight.tls import PodGroup, look_at_certificates, refuse_other_language
 from valkeyctl.operations.progress import Engine
-from valkeyctl.operations.props import Place, Props, is_unknown, place_of
+from valkeyctl.operations.props import Place, Props, is_unknown, place_of, watch_of
 from valkeyctl.operations.session import api_of
 from valkeyctl.operations.teardown import REMEMBERED_ANNOTATION, recall
 
@@ -89,7 +88,7 @@ def settings_of(told: Mapping[str, Any]) -> dict[str, str]:
     return {str(name): str(value) for name, value in (told.get("settings") or {}).items()}
 
 
-def sentinels_of(props: Props) -> Watch | None:
+def sentinels_of(props: Props) -> SentinelConfig | None:
     """Return the settings of the Sentinels that monitor the instance, or None if there are none."""
     return watch_of(props.get("sentinels"), place_of(props).namespace)
 

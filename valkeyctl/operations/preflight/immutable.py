@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Any
 from valkeyctl.dataplane.errors import InvalidSlots, ValkeyctlError
 from valkeyctl.dataplane.info import numbers_of
 from valkeyctl.dataplane.slots import Layout, describe_layout, planned_layout
+from valkeyctl.kube.desired_state import layout_of
 from valkeyctl.kube.labels import CLUSTER
-from valkeyctl.operations.props import Props, is_unknown, layout_of
+from valkeyctl.operations.props import Props, handover_of, is_unknown
 
 if TYPE_CHECKING:
     from valkeyctl.kube.status import InstanceStatus
@@ -18,36 +19,6 @@ if TYPE_CHECKING:
 #
 # Every refusal that depends on the existing instance comes from `Preflight`, its first resource, because Pulumi writes
 # the other resources as soon as that one has passed.
-
-#: The inputs whose change requires an update.
-DECLARED_KEYS = (
-    "owner",
-    "namespace",
-    "instance",
-    "shards",
-    "replicas",
-    "slots",
-    "port",
-    "credentials",
-    "timeout_s",
-    "allow_data_loss",
-    "node_timeout_ms",
-    "persistent",
-    "takeover_after_s",
-    "migration",
-    "heal",
-    "settings",
-    "workload_revision",
-    "version",
-    "primary_ordinals",
-    "spread_primaries",
-    "prefer_ordinal_zero",
-    "parallel_shards",
-    "paused",
-    "context",
-    "kubeconfig",
-    "transport",
-)
 
 _RECREATE_REMEDY = "Put it back as it was. To change it, make a new instance and copy the data."
 
@@ -324,3 +295,26 @@ def owners(olds: Props, news: Props, limit: int = 8) -> list[str]:
         if owner and owner != news.get("owner") and not is_unknown(owner)
     )
     return [str(news.get("owner") or ""), *list(former)[:limit]]
+
+
+def refuse_nobody(news: Props) -> None:
+    """Raise ChangeRefused if `primary` and `handover` are both set, or if one names a member that will not exist.
+
+    The components validate this too. This check covers programs that use the resource directly.
+    """
+    if is_unknown([news.get(key) for key in ("replicas", "primary_ordinal", "handover")]):
+        return
+    replicas, pinned, switchover = int(news["replicas"]), news.get("primary_ordinal"), handover_of(news)
+    if pinned is not None and switchover is not None:
+        raise ChangeRefused(
+            "both `primary` and `handover` are declared: the one says where the role stays, the other moves it once",
+            where="handover",
+            remedy="Declare one of them.",
+        )
+    for where, ordinal in (("primary", pinned), ("handover.to", switchover.to if switchover else None)):
+        if ordinal is not None and not 0 <= int(ordinal) <= replicas:
+            raise ChangeRefused(
+                f"there is no member {int(ordinal)}: with {replicas} replicas the ordinals are 0 to {replicas}",
+                where=where,
+                remedy="Name one of them.",
+            )

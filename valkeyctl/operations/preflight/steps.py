@@ -9,7 +9,7 @@ from typing import Any
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.client import Object
-from valkeyctl.kube.desired_cluster_state import ensure_declared
+from valkeyctl.kube.desired_state import ensure_desired_state, layout_of
 from valkeyctl.kube.lock import ensure_lease
 from valkeyctl.kube.ownership import Wanted, release_fields, wait_until_gone
 from valkeyctl.kube.status import ensure_status, read_status
@@ -25,7 +25,7 @@ from valkeyctl.operations.preflight.checks import (
     shards_of,
 )
 from valkeyctl.operations.progress import Engine
-from valkeyctl.operations.props import WRITE_PATIENCE_S, Props, changed, layout_of, place_of
+from valkeyctl.operations.props import WRITE_PATIENCE_S, Props, changed, place_of
 from valkeyctl.operations.scale_in import ReplicaScaleIn, ShardScaleIn, refuse_too_few
 from valkeyctl.operations.session import api_of
 from valkeyctl.operations.teardown import recall
@@ -103,7 +103,7 @@ def ensure_shared_objects(props: Props) -> None:
     status_missing = read_status(api, place.namespace, place.instance) is None
     remembered = recall(api, place.namespace, claims_of(props)) if status_missing else None
     ensure_status(api, place.namespace, place.instance, place.owner, architecture=architecture, remembered=remembered)
-    for ensure in (ensure_declared, ensure_lease):
+    for ensure in (ensure_desired_state, ensure_lease):
         ensure(api, place.namespace, place.instance, place.owner, architecture=architecture)
 
 

@@ -2,39 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
+from typing import Any
 
 from valkeyctl.dataplane.client import Credentials, Dialer
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import MAX_REPLICAS, Endpoint, Member
 from valkeyctl.dataplane.plan import PlanLine, lines_of
+from valkeyctl.dataplane.replication.conditions import DatasetReport
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.plan import plan
+from valkeyctl.dataplane.view import Condition
 from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_state import DeclaredUnreadable, read_declared_dataset
+from valkeyctl.kube.desired_state import Members, read_desired_state
 from valkeyctl.kube.discovery import Directory
-from valkeyctl.kube.errors import SecretMissing
+from valkeyctl.kube.errors import DesiredStateError, SecretMissing
 from valkeyctl.kube.pod_diagnosis import pod_conditions
 from valkeyctl.kube.pods import pod_facts
 from valkeyctl.kube.portforward import dialer_for
-from valkeyctl.kube.replication import (
-    Members,
-    ReplicationObservation,
-    SentinelSide,
-    former_side_of,
-    look_at,
-    watch_in_status,
-)
+from valkeyctl.kube.replication import ReplicationObservation, SentinelSide, former_side_of, look_at, watch_in_status
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.status import InstanceStatus, read_status, recorded_primary
-from valkeyctl.operations.drift import ANSWER_TIMEOUT_S, Observation, sizes_of, unreachable, what_is_at_stake
+from valkeyctl.operations.drift import ANSWER_TIMEOUT_S, Observation, short, sizes_of, unreachable, what_is_at_stake
 from valkeyctl.operations.drift import Credentials as Reference
-from valkeyctl.operations.props import Place
-from valkeyctl.operations.replication.props import DatasetDeclaration, outputs_of
-from valkeyctl.operations.replication.session import DatasetSession, for_agents, open_session
+from valkeyctl.operations.props import Declaration, Place, place_outputs
+from valkeyctl.operations.replication.session import DatasetSession, open_session
 from valkeyctl.operations.rollout_plan import ObservedGroup, forecast, heir_of, states
 from valkeyctl.operations.session import api_of
 from valkeyctl.operations.switchover import FailoverMode, authority_of
@@ -44,7 +39,7 @@ from valkeyctl.operations.switchover import FailoverMode, authority_of
 
 
 def look(
-    declaration: DatasetDeclaration,
+    declaration: Declaration,
     *,
     formed: bool = False,
     revision: str = "",
@@ -97,7 +92,7 @@ def look(
     )
 
 
-def _open_session_for_diff(declaration: DatasetDeclaration, *, formed: bool, empty: bool) -> DatasetSession:
+def _open_session_for_diff(declaration: Declaration, *, formed: bool, empty: bool) -> DatasetSession:
     """Open a session. Omit the Sentinels if their Secret is missing, because this update may be creating them."""
     try:
         return open_session(declaration, formed=formed, empty=empty)
@@ -107,19 +102,17 @@ def _open_session_for_diff(declaration: DatasetDeclaration, *, formed: bool, emp
         return open_session(replace(declaration, watch=None), formed=formed, empty=empty)
 
 
-def is_told(api: Api, declaration: DatasetDeclaration, *, formed: bool) -> bool:
+def is_told(api: Api, declaration: Declaration, *, formed: bool) -> bool:
     """Return whether the state published to the agents matches `declaration`. Raises KubeError."""
     place = declaration.place
     try:
-        published = read_declared_dataset(api, place.namespace, place.instance)
-    except DeclaredUnreadable:
+        published = read_desired_state(api, place.namespace, place.instance)
+    except DesiredStateError:
         return False
-    return published == for_agents(declaration, formed=formed)
+    return published == declaration.published(formed=formed)
 
 
-def _final_primary(
-    declaration: DatasetDeclaration, seen: ReplicationObservation, status: InstanceStatus | None
-) -> int | None:
+def _final_primary(declaration: Declaration, seen: ReplicationObservation, status: InstanceStatus | None) -> int | None:
     """Return the ordinal that the next update will make primary, or None if it leaves the primary where it is."""
     switchover = declaration.handover
     if declaration.primary is not None or switchover is None:
@@ -205,7 +198,7 @@ def standing(place: Place, *, port: int, credentials: Reference, patience_s: flo
     status = read_status(api, place.namespace, place.instance)
     recorded_spec = status.declared if status else None
     members = Members(place.namespace, place.instance, size - 1, port)
-    watch = watch_in_status(recorded_spec.sentinel if recorded_spec else None, place.namespace, place.instance)
+    watch = watch_in_status(recorded_spec.watch if recorded_spec else None, place.namespace, place.instance)
     return LiveGroup(
         api=api,
         place=place,
@@ -222,3 +215,17 @@ def standing(place: Place, *, port: int, credentials: Reference, patience_s: flo
         side=former_side_of(watch, members, api, place.transport, resolved),
         by_lease=bool(recorded_spec and recorded_spec.automatic_failover_s),
     )
+
+
+def outputs_of(declaration: Declaration, found: DatasetReport, conditions: Sequence[Condition]) -> dict[str, Any]:
+    """Return the resource's outputs for a health report.
+
+    Only stable values are included. Key counts, offsets or times would make every drift check fail.
+    """
+    return {
+        "phase": str(found.phase),
+        "conditions": [short(condition) for condition in conditions],
+        **({"primary": found.primary} if found.primary else {}),
+        **({"server_version": found.server_version} if found.server_version else {}),
+        **place_outputs(declaration),
+    }

@@ -10,7 +10,7 @@ from typing import Any
 
 from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_cluster_state import write_declared_dataset
+from valkeyctl.kube.desired_state import write_desired_state
 from valkeyctl.kube.endpointslices import Wanted, write_endpoints
 from valkeyctl.kube.errors import ApiNotFound
 from valkeyctl.kube.status import InstanceStatus, write_status
@@ -18,22 +18,20 @@ from valkeyctl.kube.workloads import paused_condition
 from valkeyctl.operations.drift import Observation, short
 from valkeyctl.operations.paused import Rest, look_at_rest, rest
 from valkeyctl.operations.progress import Engine
-from valkeyctl.operations.props import Place
+from valkeyctl.operations.props import Declaration, Place, place_outputs
 from valkeyctl.operations.replication.drift import is_told
-from valkeyctl.operations.replication.props import DatasetDeclaration, place_outputs
-from valkeyctl.operations.replication.session import declared, for_agents
 from valkeyctl.operations.replication.teardown import leave_at_rest
 from valkeyctl.operations.teardown import last_primary
 
 
 def run_paused(
-    declaration: DatasetDeclaration, engine: Engine, tell: Callable[[str], None], *, formed: bool
+    declaration: Declaration, engine: Engine, tell: Callable[[str], None], *, formed: bool
 ) -> dict[str, Any]:
     """Update a paused replication group, and return its outputs. See `rest` for the arguments and errors."""
     place = declaration.place
 
     def tell_agents(api: Api, formed: bool) -> None:  # noqa: FBT001
-        write_declared_dataset(api, place.namespace, for_agents(declaration, formed=formed))
+        write_desired_state(api, place.namespace, declaration.published(formed=formed))
 
     def part(api: Api, status: InstanceStatus) -> InstanceStatus:
         leave_at_rest(declaration, status, api, engine)
@@ -43,7 +41,7 @@ def run_paused(
         place,
         declaration.port,
         declaration.timeout_s,
-        declared(declaration),
+        declaration.published(formed=False),
         tell_agents,
         part=part,
     )
@@ -72,7 +70,7 @@ def _clear_endpoints(api: Api, place: Place, status: InstanceStatus) -> Instance
     return status
 
 
-def look_paused(declaration: DatasetDeclaration, *, formed: bool) -> Observation:
+def look_paused(declaration: Declaration, *, formed: bool) -> Observation:
     """Observe a paused replication group without connecting to any server. A running Pod counts as drift."""
     return look_at_rest(
         Observation,
@@ -84,5 +82,5 @@ def look_paused(declaration: DatasetDeclaration, *, formed: bool) -> Observation
     )
 
 
-def _outputs(declaration: DatasetDeclaration, phase: Phase, condition: Condition) -> dict[str, Any]:
+def _outputs(declaration: Declaration, phase: Phase, condition: Condition) -> dict[str, Any]:
     return {"phase": str(phase), "conditions": [short(condition)], **place_outputs(declaration)}

@@ -18,13 +18,12 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationVi
 from valkeyctl.dataplane.replication.plan import Action, plan
 from valkeyctl.dataplane.sentinel.model import Sentinel, sentinel
 from valkeyctl.dataplane.steps import Wait
-from valkeyctl.kube.desired_cluster_state import write_declared_dataset
-from valkeyctl.kube.desired_state import DeclaredSentinels, read_declared_dataset
+from valkeyctl.kube.desired_state import Members, SentinelConfig, read_desired_state, write_desired_state
 from valkeyctl.kube.discovery import SentinelDirectory
 from valkeyctl.kube.endpointslices import Wanted, write_endpoints
 from valkeyctl.kube.errors import KubeError
 from valkeyctl.kube.pods import decided_by, pod_facts
-from valkeyctl.kube.replication import Members, Watch, side_of
+from valkeyctl.kube.replication import side_of
 from valkeyctl.operations.pause import (
     EQUAL_S,
     HOLD_S,
@@ -235,7 +234,7 @@ def _scale_in_blocked(place: Place, declared: ReplicaScaleIn, why: str) -> Block
     )
 
 
-def sentinels_that_change(watch: Watch | None, place: Place) -> str:
+def sentinels_that_change(watch: SentinelConfig | None, place: Place) -> str:
     """Return a preview line if the number of the instance's own Sentinels changes, otherwise ""."""
     with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
         existing = _own_sentinels(watch, place)
@@ -248,19 +247,19 @@ def sentinels_that_change(watch: Watch | None, place: Place) -> str:
     return ""
 
 
-def _own_sentinels(watch: Watch | None, place: Place) -> Collection[Sentinel]:
+def _own_sentinels(watch: SentinelConfig | None, place: Place) -> Collection[Sentinel]:
     """Return the existing Sentinels of the instance's own set."""
     if watch is None or not watch.own or not watch.set_name:
         return ()
     return SentinelDirectory(api_of(place), place.namespace, watch.set_name, watch.port).there()
 
 
-def _has_departing_sentinels(watch: Watch, place: Place) -> bool:
+def _has_departing_sentinels(watch: SentinelConfig, place: Place) -> bool:
     return any(m.ordinal >= watch.replicas for m in _own_sentinels(watch, place))
 
 
 def release_sentinels(
-    watch: Watch, place: Place, declared: ReplicaScaleIn, engine: Engine, tell: Callable[[str], None]
+    watch: SentinelConfig, place: Place, declared: ReplicaScaleIn, engine: Engine, tell: Callable[[str], None]
 ) -> None:
     """Make departing Sentinels stop monitoring, and the remaining ones forget them. Idempotent.
 
@@ -279,18 +278,11 @@ def release_sentinels(
             engine.require()
             lease.check()
 
-        published = read_declared_dataset(group.api, place.namespace, place.instance)
-        if published is not None and published.sentinels is not None:
-            remaining = DeclaredSentinels(
-                watch.name,
-                watch.addresses,
-                watch.quorum,
-                watch.parameters.down_after_ms,
-                watch.parameters.failover_timeout_ms,
-                watch.parameters.parallel_syncs,
-            )
-            write_declared_dataset(
-                group.api, place.namespace, replace(published, owner=place.owner, sentinels=remaining)
+        published = read_desired_state(group.api, place.namespace, place.instance)
+        if published is not None and published.replication is not None and published.watch is not None:
+            remaining = replace(published.replication, sentinel=watch)
+            write_desired_state(
+                group.api, place.namespace, replace(published, owner=place.owner, replication=remaining)
             )
         side = side_of(watch, members, group.api, place.transport, group.credentials)
         authority = authority_of(

@@ -9,12 +9,9 @@ from valkeyctl.dataplane.client import Credentials, Dialer
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_state import DeclaredDataset, DeclaredSentinels
 from valkeyctl.kube.discovery import Directory
-from valkeyctl.kube.replication import SentinelSide, described, side_of
-from valkeyctl.kube.status import Declared
-from valkeyctl.operations.props import Place
-from valkeyctl.operations.replication.props import DatasetDeclaration
+from valkeyctl.kube.replication import SentinelSide, side_of
+from valkeyctl.operations.props import Declaration, Place
 from valkeyctl.operations.session import api_of, dialer_of
 
 
@@ -25,7 +22,7 @@ class DatasetSession:
     `spec` does not yet include the failover mode's choice of primary; `FailoverMode.informed` adds it.
     """
 
-    declaration: DatasetDeclaration
+    declaration: Declaration
     api: Api
     credentials: Credentials
     dialer: Dialer
@@ -49,9 +46,7 @@ class DatasetSession:
         return self.declaration.live_settings
 
 
-def open_session(
-    declaration: DatasetDeclaration, *, formed: bool, empty: bool, patience_s: float = 0.0
-) -> DatasetSession:
+def open_session(declaration: Declaration, *, formed: bool, empty: bool, patience_s: float = 0.0) -> DatasetSession:
     """Read the credentials, create the clients, and find the members that are being removed.
 
     `formed` is whether the instance has ever been Ready, and `empty` whether it had no keys when it was last observed.
@@ -80,48 +75,5 @@ def open_session(
         dialer=dialer,
         directory=directory,
         spec=replace(spec, leaving=leaving),
-        sentinels=None if watch is None else side_of(watch, declaration.members, api, place.transport, credentials),
-    )
-
-
-def for_agents(declaration: DatasetDeclaration, *, formed: bool) -> DeclaredDataset:
-    """Return the desired state that is published to the agents. Pure."""
-    watch = declaration.watch
-    return DeclaredDataset(
-        owner=declaration.place.owner,
-        instance=declaration.place.instance,
-        architecture=declaration.architecture,
-        replicas=declaration.replicas,
-        formed=formed,
-        persistent=declaration.persistent,
-        port=declaration.port,
-        heal=declaration.heal,
-        paused=declaration.paused,
-        primary=declaration.primary,
-        automatic_failover_s=declaration.automatic_failover_s,
-        sentinels=None
-        if watch is None
-        else DeclaredSentinels(
-            name=watch.name,
-            sentinels=watch.addresses,
-            quorum=watch.quorum,
-            down_after_ms=watch.parameters.down_after_ms,
-            failover_timeout_ms=watch.parameters.failover_timeout_ms,
-            parallel_syncs=watch.parameters.parallel_syncs,
-        ),
-    )
-
-
-def declared(declaration: DatasetDeclaration) -> Declared:
-    """Return the summary of the desired state that is stored in the status ConfigMap. Pure."""
-    return Declared(
-        shards=1,
-        replicas=declaration.replicas,
-        port=declaration.port,
-        credentials=declaration.credentials,
-        paused=declaration.paused,
-        architecture=declaration.architecture,
-        persistent=declaration.persistent,
-        automatic_failover_s=declaration.automatic_failover_s,
-        sentinel=None if declaration.watch is None else described(declaration.watch),
+        sentinels=None if watch is None else side_of(watch, declaration.group, api, place.transport, credentials),
     )

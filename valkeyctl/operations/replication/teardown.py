@@ -6,12 +6,12 @@ from valkeyctl.dataplane.client import Credentials, Session
 from valkeyctl.dataplane.errors import ErrorReply, ValkeyctlError
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.kube.client import Api
-from valkeyctl.kube.replication import Watch, former_side_of, watch_in_status
+from valkeyctl.kube.desired_state import SentinelConfig
+from valkeyctl.kube.replication import former_side_of, watch_in_status
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.status import InstanceStatus
 from valkeyctl.operations.progress import Engine
-from valkeyctl.operations.props import Props
-from valkeyctl.operations.replication.props import DatasetDeclaration, declaration_of
+from valkeyctl.operations.props import Declaration, Props, declaration_of
 from valkeyctl.operations.session import api_of
 from valkeyctl.operations.teardown import say_it_goes
 
@@ -23,7 +23,7 @@ class NotForgotten(ValkeyctlError):  # noqa: N818 - named after the event
 
 
 def forget(
-    watch: Watch, declaration: DatasetDeclaration, api: Api, servers: Credentials, *, by_all: bool = False
+    watch: SentinelConfig, declaration: Declaration, api: Api, servers: Credentials, *, by_all: bool = False
 ) -> list[str]:
     """Send `SENTINEL REMOVE` to each Sentinel of the set, and return a line for each removal. Idempotent.
 
@@ -36,7 +36,7 @@ def forget(
         NotForgotten: A required Sentinel failed.
         KubeError: A Kubernetes request failed.
     """
-    side = former_side_of(watch, declaration.members, api, declaration.place.transport, servers)
+    side = former_side_of(watch, declaration.group, api, declaration.place.transport, servers)
     if side is None:
         return []
 
@@ -64,7 +64,7 @@ def forget(
 
 
 def dismiss_former(
-    declaration: DatasetDeclaration, before: InstanceStatus | None, api: Api, servers: Credentials
+    declaration: Declaration, before: InstanceStatus | None, api: Api, servers: Credentials
 ) -> list[str]:
     """Remove the group from its previous Sentinels if the set changes, and return a line for each removal.
 
@@ -75,7 +75,7 @@ def dismiss_former(
     """
     previous_spec = before.declared if before else None
     place = declaration.place
-    recorded_watch = watch_in_status(previous_spec.sentinel if previous_spec else None, place.namespace, place.instance)
+    recorded_watch = watch_in_status(previous_spec.watch if previous_spec else None, place.namespace, place.instance)
     previous_watches, new = (declaration.former_watch, recorded_watch), declaration.watch
     former = [watch for watch in previous_watches if watch is not None and not watch.is_same_set(new)]
     if len(former) > 1 and former[0].is_same_set(former[1]):
@@ -87,7 +87,7 @@ def dismiss_former(
     return [*lines, *(line for watch in former for line in forget(watch, declaration, api, servers))]
 
 
-def leave_at_rest(declaration: DatasetDeclaration, status: InstanceStatus, api: Api, engine: Engine) -> None:
+def leave_at_rest(declaration: Declaration, status: InstanceStatus, api: Api, engine: Engine) -> None:
     """Remove a paused group from its shared Sentinels, after its last Pod is gone. A failure is only a warning.
 
     The Sentinels would keep polling the old addresses, which a server of another monitored instance may reuse. That
@@ -95,7 +95,7 @@ def leave_at_rest(declaration: DatasetDeclaration, status: InstanceStatus, api: 
     """
     place, recorded_spec = declaration.place, status.declared
     try:
-        watch = watch_in_status(recorded_spec.sentinel if recorded_spec else None, place.namespace, place.instance)
+        watch = watch_in_status(recorded_spec.watch if recorded_spec else None, place.namespace, place.instance)
         if watch is not None and not watch.own:
             servers = read_credentials(api, place.namespace, declaration.credentials, instance=place.instance)
             forget(watch, declaration, api, servers)

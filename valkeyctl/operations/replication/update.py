@@ -21,7 +21,7 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationVi
 from valkeyctl.dataplane.replication.plan import Action, Promote
 from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.dataplane.view import DISKS, Condition, Phase, Status
-from valkeyctl.kube.desired_cluster_state import write_declared_dataset
+from valkeyctl.kube.desired_state import write_desired_state
 from valkeyctl.kube.endpointslices import Wanted, ensure_endpoints, write_endpoints
 from valkeyctl.kube.errors import ApiConflict, KubeError
 from valkeyctl.kube.lock import Lease
@@ -34,8 +34,9 @@ from valkeyctl.kube.status import InstanceStatus, Recorder, read_status, recorde
 from valkeyctl.operations.config_check import await_settings
 from valkeyctl.operations.pod_wait import PodWatch, put_back_labels, put_back_sizes
 from valkeyctl.operations.progress import Engine, ProgressReporter
-from valkeyctl.operations.replication.props import DatasetDeclaration, SwitchoverSpec, outputs_of
-from valkeyctl.operations.replication.session import DatasetSession, declared, for_agents, open_session
+from valkeyctl.operations.props import Declaration, SwitchoverSpec
+from valkeyctl.operations.replication.drift import outputs_of
+from valkeyctl.operations.replication.session import DatasetSession, open_session
 from valkeyctl.operations.replication.teardown import dismiss_former
 from valkeyctl.operations.rollout import GroupRollout, PodReplacer, RolloutContext
 from valkeyctl.operations.rollout_plan import ObservedGroup, Terms, at_risk, heir_of, serving_primary, states
@@ -62,7 +63,7 @@ ENDPOINTS_TRIES = 5
 
 
 def run(
-    declaration: DatasetDeclaration, engine: Engine, tell: Callable[[str], None], *, formed: bool = False
+    declaration: Declaration, engine: Engine, tell: Callable[[str], None], *, formed: bool = False
 ) -> dict[str, Any]:
     """Reconcile the replication group to the desired state, and return the outputs. Idempotent and resumable.
 
@@ -108,7 +109,7 @@ def run(
             # These must run before the status names the new Sentinels, and before any role changes.
             removals = dismiss_former(declaration, previous, api, session.credentials)
             free_former_lease(api, declaration, previous)
-            reporter.begin(previous, declared(declaration), formed=formed, finished=finished)
+            reporter.begin(previous, declaration.published(formed=False), formed=formed, finished=finished)
             reporter.keep([CompletedStep(line) for line in removals])
             work.prepare(formed=formed)
             drop_former_fields(api, place.namespace, session.directory.workloads())
@@ -185,7 +186,7 @@ class _Work:
 
     def _publish_desired_state(self, *, formed: bool) -> None:
         declaration = self.session.declaration
-        write_declared_dataset(self.session.api, self.session.place.namespace, for_agents(declaration, formed=formed))
+        write_desired_state(self.session.api, self.session.place.namespace, declaration.published(formed=formed))
 
     def bring_about(self, before: InstanceStatus | None, *, finished: bool) -> None:
         """Reconcile the servers, Pods and Sentinels, and finally switch over to the desired primary."""

@@ -6,14 +6,14 @@ from dataclasses import replace
 
 import pytest
 
+from tests.desired_states import group_state
 from tests.unit.agent.replication_statuses import LOG, ME, NOTHING, SECOND, THIRD, down, empty, primary, replica
 from valkeyctl.agent.failover.base import HEARD_S, StartAs, Told, Wait, start_as
 from valkeyctl.dataplane.candidates import Data
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.desired_state import DeclaredDataset
 
-TWO = DeclaredDataset("o", "sessions", "replica", 2, formed=True)
-ALONE = DeclaredDataset("o", "sessions", "replica", 0, formed=True)
+TWO = group_state("o", "sessions", "replica", 2, formed=True)
+ALONE = group_state("o", "sessions", "replica", 0, formed=True)
 
 
 def follow(verdict: StartAs | Wait) -> Member | None:

@@ -7,7 +7,8 @@ import pytest
 from pulumi.runtime import rpc
 
 from valkeyctl.dataplane.errors import InvalidSlots
-from valkeyctl.kube.status import Declared, InstanceStatus
+from valkeyctl.kube.desired_state import DesiredState
+from valkeyctl.kube.status import InstanceStatus
 from valkeyctl.operations.preflight.immutable import (
     ChangeRefused,
     owners,
@@ -125,7 +126,7 @@ def test_impossible_slots_are_refused(slots: dict[str, str], told: str) -> None:
 def standing(*, paused: bool, architecture: str = "cluster", **more: Any) -> InstanceStatus:
     """What the status tells of an instance that was brought about."""
     shards = 3 if architecture == "cluster" else 1
-    declared = Declared(shards, 1, paused=paused, architecture=architecture)
+    declared = DesiredState(shards=shards, replicas=1, paused=paused, architecture=architecture)
     layout = THREE if architecture == "cluster" else {}
     told: dict[str, Any] = {"layout": layout, "server_version": "8.1.8", "formed": True, "declared": declared, **more}
     return InstanceStatus("Paused" if paused else "Ready", **told)

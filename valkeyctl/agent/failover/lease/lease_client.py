@@ -197,11 +197,11 @@ class LeaseClient:
 
     def _handle_missing(self, api: Api) -> None:
         """Handle a missing Lease: prepare a replacement, unless automatic failover is no longer configured."""
-        from valkeyctl.kube.desired_state import read_declared_dataset  # noqa: PLC0415
+        from valkeyctl.kube.desired_state import read_desired_state  # noqa: PLC0415
 
         self._record_response()
         place = self._place
-        state = read_declared_dataset(api, place.namespace, place.instance)
+        state = read_desired_state(api, place.namespace, place.instance)
         if state is None or state.automatic_failover_s is None:
             self.anew = None
             return

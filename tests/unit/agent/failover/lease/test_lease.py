@@ -10,6 +10,7 @@ import pytest
 from tests.unit.agent.failover.lease.annotations import wish
 from tests.unit.agent.failover.lease.world import ONE, TWO, ZERO, World
 from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.desired_state import ReplicationSection
 
 
 def test_a_lease_that_somebody_deleted_is_made_anew_by_the_primary(world: World) -> None:
@@ -32,7 +33,7 @@ def test_an_agent_that_never_saw_the_deleted_lease_makes_it_too(world: World) ->
 
 
 def test_nobody_makes_the_lease_of_an_instance_that_is_destroyed(world: World) -> None:
-    world.declared = replace(world.declared, automatic_failover_s=None)
+    world.declared = replace(world.declared, replication=ReplicationSection())
     world.delete_lease()
     world.run(30.0)
     assert not world.lease

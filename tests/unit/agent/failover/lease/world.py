@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from tests.desired_states import group_state
 from tests.unit.agent.failover.lease.servers import PORT, Server, host_of
 from valkeyctl.agent.client import Command, Reply
 from valkeyctl.agent.env import Log
@@ -31,7 +32,7 @@ from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.info import disk_trouble
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.kube.desired_state import KEY, DeclaredDataset, render_declared_dataset
+from valkeyctl.kube.desired_state import KEY, render_desired_state
 from valkeyctl.kube.errors import ApiConflict, ApiUnreachable
 from valkeyctl.kube.primary_lease import HolderIdentity
 
@@ -126,7 +127,7 @@ class Api:
     def find(self, path: str) -> dict[str, Any] | None:
         self.world.waits_for_api(self.by)
         if path == DECLARED:
-            return {"data": {KEY: render_declared_dataset(self.world.declared)}}
+            return {"data": {KEY: render_desired_state(self.world.declared)}}
         return self.world.lease or None
 
     def replace(self, _path: str, body: dict[str, Any]) -> dict[str, Any]:
@@ -302,7 +303,7 @@ class World:
         self.pausing = 0.0
         self.spec = ReplicationSpec("t", members - 1, formed=True, persistent=persistent)
         self.persistent = persistent
-        self.declared = DeclaredDataset("o", "t", "replica", members - 1, automatic_failover_s=DURATION_S)
+        self.declared = group_state("o", "t", "replica", members - 1, automatic_failover_s=DURATION_S)
         self.lease: dict[str, Any] = {
             "metadata": {"name": "t-primary", "uid": "1", "resourceVersion": "1", "annotations": {}},
             "spec": {"holderIdentity": "t-s0-0", "leaseDurationSeconds": DURATION_S, "leaseTransitions": 0},
