@@ -130,7 +130,7 @@ def _detach_a_replica(k: ClusterState, shard: Shard, found: Gathered[Action]) ->
         return
     for node in shard.nodes:
         upstream = k.view.member_of_id.get(node.primary_id)
-        copied = upstream is not None and in_sync(node, k.nodes[upstream])
+        copied = upstream is not None and in_sync(node, k.view.nodes[upstream])
         if copied or not has_copy(node):
             found.do(Detach(node.member))
             return

@@ -9,15 +9,15 @@ import pytest
 
 from tests.unit.dataplane.cluster.test_properties import advance, finish
 from tests.unit.dataplane.cluster.test_rebalance import formed, target
-from tests.unit.dataplane.cluster.views import add_peer, change_all, change_peers, endpoint
+from tests.unit.dataplane.cluster.views import actions, add_peer, change, change_all, change_peers, endpoint
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.state import PATIENCE_S
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.plan import Blocked, Done, Round
 from valkeyctl.dataplane.slots import EMPTY, planned_layout
-from valkeyctl.dataplane.steps import Forget, MigrateSlots
-from valkeyctl.dataplane.view import Unreachable, View, Why
+from valkeyctl.dataplane.steps import Detach, Forget, MigrateSlots
+from valkeyctl.dataplane.view import Role, Unreachable, View, Why
 
 THREE = Spec("t", 3, 1, planned_layout(3), formed=True)
 AWAY = Member(2, 1)
@@ -134,3 +134,15 @@ def test_nobody_leaves_while_it_is_being_introduced(who: str) -> None:
     assert isinstance(what, Round)
     assert what.actions == ()
     assert "s3-0: wait until nobody is being introduced to it any more" in what.describe()
+
+
+def test_a_shard_that_replicates_a_drained_member_detaches_from_it() -> None:
+    """The drained member is not in `ClusterState.nodes`, but other members can still be its replicas."""
+    two = target(2, 1, THREE.layout)
+    view = formed(THREE).view()
+    drained = view.nodes[Member(2, 0)]
+    view = change(view, drained.member, slots=EMPTY, keys=0)
+    link = view.nodes[Member(1, 1)].link
+    for member in two.shard_members(1):
+        view = change(view, member, role=Role.REPLICA, primary_id=drained.node_id, slots=EMPTY, keys=0, link=link)
+    assert Detach(Member(1, 0)) in actions(replace(two, leaving=THREE.shard_members(2)), view)
