@@ -26,7 +26,7 @@ def test_they_go_with_their_slots_or_stay_where_they_are() -> None:
             for key in keys:
                 client.set(key, key)
         by_keys = replace(spec, layout=AFTER, migration=Migration(method="keys"))
-        assert "s0-0 holds keys in other databases than 0" in str(scenes.blocked_reason(fleet, by_keys))
+        assert "s0-0 holds keys outside database 0" in str(scenes.blocked_reason(fleet, by_keys))
         view = scenes.look(fleet, spec)
         assert (view.nodes[source].keys, view.nodes[target].keys) == (COUNT, 0)
         assert view.nodes[source].slots == BEFORE[0]

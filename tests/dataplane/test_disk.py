@@ -143,7 +143,7 @@ def test_a_disk_without_room_is_told(line: str) -> None:
             # The server refuses writes after the first one that it could not persist.
             with suppress(valkey.ValkeyError):
                 fleet.ask(member, "SET", "a", "b")
-        assert trouble == "the append-only file couldn't be written to"
+        assert trouble == "the last AOF write failed"
         assert report(fleet.spec, look(fleet)).phase is Phase.DEGRADED
 
 
@@ -164,7 +164,7 @@ def test_a_snapshot_that_fails_beside_a_log_is_told_where_snapshots_are_to_be_ta
         fleet.ask(member, "CONFIG", "SET", "save", "3600 1")
         with pytest.raises(valkey.ValkeyError, match="MISCONF"):
             fleet.ask(member, "SET", "a", "b")
-        assert look(fleet).nodes[member].disk_trouble == "the last snapshot couldn't be written"
+        assert look(fleet).nodes[member].disk_trouble == "the last RDB save failed"
         fleet.ask(member, "CONFIG", "SET", "stop-writes-on-bgsave-error", "no")
         fleet.ask(member, "SET", "a", "b")
         assert look(fleet).nodes[member].disk_trouble == ""

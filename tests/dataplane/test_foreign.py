@@ -44,8 +44,8 @@ def test_refuses_a_cluster_that_another_one_was_joined_with(line: str) -> None:
         error = scenes.blocked_reason(fleet)
         scenes.assert_only_reads(before, scenes.commands_counted(fleet))
         assert "u-s" in str(error)
-        assert "belongs to somebody else" in str(error)
-        assert "First keep the two sides from each other's cluster bus" in error.remedy
+        assert "does not belong to this instance" in str(error)
+        assert "First block the cluster bus" in error.remedy
 
 
 def test_a_pod_of_ours_leaves_the_cluster_that_it_was_pulled_into(line: str) -> None:
@@ -78,8 +78,8 @@ def test_an_instance_is_healed_beside_a_stranger_until_that_leaves(line: str) ->
         before = scenes.commands_counted(other)
         error = scenes.blocked_reason(fleet)
         scenes.assert_only_reads(before, scenes.commands_counted(other))
-        assert "belongs to somebody else" in str(error)
-        assert "CLUSTER RESET HARD on it" in error.remedy
+        assert "does not belong to this instance" in str(error)
+        assert "CLUSTER RESET HARD on that node" in error.remedy
         assert not scenes.look(fleet).nodes[Member(1, 0)].migrating
         scenes.assert_ready(other, scenes.run(other))
         scenes.assert_ready(fleet, scenes.run(fleet))
@@ -99,7 +99,7 @@ def test_is_not_done_beside_a_stranger_without_a_name(line: str) -> None:
         with pytest.raises(errors.DeadlineExceeded) as caught:
             scenes.run(fleet, deadline_s=3)
         scenes.assert_only_reads(before, scenes.commands_counted(fleet))
-        assert f"hears the name of {foreign}:{PORT} (node {foreign_id[:8]})" in str(caught.value)
+        assert f"learns the host name of {foreign}:{PORT} (node {foreign_id[:8]})" in str(caught.value)
 
 
 def test_two_strangers_with_keys_for_the_same_slots_never_meet(line: str) -> None:
@@ -114,7 +114,7 @@ def test_two_strangers_with_keys_for_the_same_slots_never_meet(line: str) -> Non
         before = scenes.commands_counted(fleet)
         error = scenes.blocked_reason(fleet)
         scenes.assert_only_reads(before, scenes.commands_counted(fleet))
-        assert "s0-0 and s1-0 don't know each other, both claim slots 0-16383, and both hold keys" in str(error)
+        assert "s0-0 and s1-0 are not connected, both claim slots 0-16383, and both hold keys" in str(error)
         assert [fleet.ask(member, "DBSIZE") for member in spec.members] == [1, 1]
 
 

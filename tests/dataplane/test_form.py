@@ -13,6 +13,7 @@ from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.cluster.apply import COMMANDS_NEEDED, COMMANDS_NEEDED_SINCE_9
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.slots import parse_layout
+from valkeyctl.dataplane.steps import SetEpoch, SetNodeTimeout
 from valkeyctl.dataplane.view import Role
 
 
@@ -33,7 +34,7 @@ def test_primaries_have_distinct_epochs(line: str) -> None:
         fleet.start()
         reports = scenes.Told()
         view = scenes.run(fleet, told=reports)
-        assert reports.done[:3] == tuple(f"s{shard}-0: set config epoch {shard + 1}" for shard in range(3))
+        assert reports.done[:3] == tuple(SetEpoch(Member(shard, 0), shard + 1).describe() for shard in range(3))
         # The values may differ: a primary bumps its epoch if a new replica that it still considers a primary reports
         # the same one.
         epochs = {node.config_epoch for node in view.nodes.values() if node.role is Role.PRIMARY}
@@ -59,7 +60,7 @@ def test_serves_at_once_where_the_timeout_is_known(line: str) -> None:
         reports = scenes.Told()
         view = scenes.run(fleet, told=reports)
         scenes.assert_ready(fleet, view)
-        assert "s0-0: set the node timeout to 500 ms" in reports.done, "otherwise it waits for 5 s"
+        assert SetNodeTimeout(Member(0, 0), 500).describe() in reports.done, "otherwise it waits for 5 s"
         for member in spec.members:
             assert fleet.ask(member, "CONFIG", "GET", "cluster-node-timeout") == ["cluster-node-timeout", "15000"]
 
@@ -72,7 +73,7 @@ def test_puts_back_a_timeout_that_a_dead_run_left_short(line: str) -> None:
         fleet.ask(Member(1, 0), "CONFIG", "SET", "cluster-node-timeout", "500")
         reports = scenes.Told()
         scenes.run(fleet, told=reports)
-        assert reports.done == (f"s1-0: set the node timeout to {NODE_TIMEOUT_MS} ms",)
+        assert reports.done == (SetNodeTimeout(Member(1, 0), NODE_TIMEOUT_MS).describe(),)
         timeout = fleet.ask(Member(1, 0), "CONFIG", "GET", "cluster-node-timeout")
         assert timeout == ["cluster-node-timeout", str(NODE_TIMEOUT_MS)]
 
@@ -135,9 +136,9 @@ def test_a_missing_right_is_told_by_name(line: str) -> None:
         fleet.ask(Member(0, 0), "ACL", "SETUSER", "op", "on", ">secret", "-@all", *acl_rules)
         fleet.login = Credentials("op", "secret")
         error = scenes.blocked_reason(fleet)
-        assert "s0-0: assign slots 0-16383 failed 5 times" in str(error)
+        assert "s0-0: assign slots 0-16383 (CLUSTER ADDSLOTSRANGE) failed 5 times" in str(error)
         assert "cluster|addslotsrange" in str(error)
-        assert "Grant the user the right" in error.remedy
+        assert "ACL rules" in error.remedy
 
 
 @core_on("9.1")

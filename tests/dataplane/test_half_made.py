@@ -105,7 +105,7 @@ def test_goes_on_without_a_pod_that_never_comes() -> None:
     """The rest of the cluster is formed, and the error names the missing member."""
     with Fleet(SPEC, "9.1") as fleet:
         fleet.start(*(member for member in SPEC.members if member != Member(2, 1)))
-        with pytest.raises(errors.DeadlineExceeded, match="s2-1: wait until it has a running Pod") as caught:
+        with pytest.raises(errors.DeadlineExceeded, match="s2-1: wait until its Pod is running") as caught:
             scenes.run(fleet, deadline_s=14)
         view = caught.value.view
         assert view is not None

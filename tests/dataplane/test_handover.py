@@ -34,7 +34,7 @@ def roles(view: View) -> dict[int, int]:
 
 
 def handed_over(shard: int) -> str:
-    return f"s{shard}-1: take the primary's role over from s{shard}-0"
+    return f"s{shard}-1: switch over from s{shard}-0 (CLUSTER FAILOVER)"
 
 
 @core_on("9.1")
@@ -47,7 +47,7 @@ def test_roles_move_under_a_writer_and_nothing_acknowledged_is_lost(line: str) -
         scenes.assert_ready(fleet, view, WANTED)
         assert roles(view) == {0: 1, 1: 1, 2: 1}
         # On a loaded machine, a switchover may time out and be retried, and shards become ready in any order.
-        requested = {line.removesuffix(RETRY_SUFFIX) for line in reports.done if "role over" in line}
+        requested = {line.removesuffix(RETRY_SUFFIX) for line in reports.done if "switch over" in line}
         assert requested == {handed_over(shard) for shard in range(3)}
         assert writer.lost() == []
         before = scenes.commands_counted(fleet)

@@ -64,7 +64,7 @@ def test_attaches_a_replica_to_its_own_shards_primary(line: str) -> None:
         reports = scenes.Told()
         view = scenes.run(fleet, told=reports)
         scenes.assert_ready(fleet, view)
-        assert reports.done == ("s0-1: replicate s0-0",)
+        assert reports.done == ("s0-1: replicate s0-0 (CLUSTER REPLICATE)",)
         assert scenes.read(fleet, list(keys)) == keys
 
 
@@ -135,7 +135,7 @@ def test_has_a_restarted_replica_elected_that_would_not_ask_for_it(line: str) ->
         reports = scenes.Told()
         view = scenes.run(fleet, told=reports)
         scenes.assert_ready(fleet, view)
-        assert "s0-1: ask to be elected primary, its primary is gone" in reports.done
+        assert "s0-1: start an election because its primary is gone (CLUSTER FAILOVER FORCE)" in reports.done
         assert scenes.primaries(view)[0] == Member(0, 1)
         assert view.nodes[Member(0, 1)].node_id == before.nodes[Member(0, 1)].node_id
         assert scenes.read(fleet, list(keys)) == keys
@@ -255,7 +255,7 @@ def test_says_that_the_majority_is_lost_for_good(line: str) -> None:
         fleet.stop(Member(0, 0), Member(1, 0))
         fleet.start(Member(0, 0), Member(1, 0))
         error = scenes.blocked_reason(fleet)
-        assert "2 of 3 primaries are gone for good" in str(error)
+        assert "2 of 3 primaries are permanently gone" in str(error)
         assert fleet.ask(Member(0, 1), "DBSIZE") == len(keys) // 3, "the copies are kept"
         assert fleet.ask(Member(1, 1), "DBSIZE") == len(keys) // 3
 
@@ -309,7 +309,7 @@ def test_closes_a_slot_that_only_a_replica_still_has_open(line: str) -> None:
         reports = scenes.Told()
         view = scenes.run(fleet, told=reports)
         scenes.assert_ready(fleet, view)
-        assert "s0-0: close slot 77" in reports.done
+        assert "s0-0: close slot 77 (CLUSTER SETSLOT STABLE)" in reports.done
         assert None not in scenes.read(fleet, list(keys)).values()  # some values were overwritten above
 
 

@@ -94,7 +94,7 @@ def test_a_cache_is_warned_of_and_evicts(line: str) -> None:
         warned: list[str] = []
         view = run(fleet, THREE, warned)
         assert len(warned) == 1
-        assert "keys will be evicted, about 6 MB of them, by `allkeys-lru`: shard 0 would need" in warned[0]
+        assert "`allkeys-lru` will evict about 6 MB of keys: shard 0 would need" in warned[0]
         assert set(scenes.layout_of(view)) == {0, 1, 2}
         for shard in range(3):
             assert int(fleet_info(fleet, shard)["used_memory"]) <= 1.05 * LIMIT

@@ -109,7 +109,7 @@ def test_scales_out_and_in_under_a_writer(line: str, method: str, more: int) -> 
             scale(fleet, many, reports)
             scale(fleet, declared(3, first.replicas, planned_layout(3, many.layout), method), reports)
         assert_kept(fleet, written, keys)
-        assert any(re.match(r"(\d+) of \1 slots moved", line.text) for line in reports.lines)
+        assert any(re.match(r"(\d+) of \1 slots migrated", line.text) for line in reports.lines)
 
 
 @ways
@@ -188,7 +188,7 @@ def test_while_slots_stay_one_that_was_on_its_way_to_a_newer_server_is_ended(
         assert scenes.read(fleet, list(keys)) == keys
         if taken:
             error = scenes.blocked_reason(fleet, become(fleet, first))
-            assert "can't read keys of a newer server" in str(error)
+            assert "cannot read the keys of a newer server" in str(error)
             assert '`version: "9.1"` and `shards: 3`' in str(error)
 
 
@@ -290,7 +290,7 @@ def test_keys_of_a_slot_that_its_holder_does_not_own_are_left_to_a_person() -> N
             client.set(scenes.key_in(first.layout[0] & spec.layout[3], 0), "stray")
         fleet.ask(target, "CLUSTER", "SETSLOT", slot, "STABLE")
         error = scenes.blocked_reason(fleet, spec)
-        assert f"it holds keys of 1 slots that it doesn't own, the first of them {slot}" in str(error)
+        assert f"holds keys of 1 slots that it does not own, starting at {slot}" in str(error)
 
 
 @pytest.mark.core
@@ -390,7 +390,7 @@ def test_a_move_that_servers_fail_is_told_in_their_words_and_tried_again() -> No
         reports = scenes.Told()
         with pytest.raises(errors.Blocked) as caught:
             scenes.run(fleet, spec, told=reports)
-        assert "s0-0: move slots 4096-5460 to s3-0 failed 5 times" in str(caught.value)
+        assert "s0-0: migrate slots 4096-5460 to s3-0 (CLUSTER MIGRATESLOTS) failed 5 times" in str(caught.value)
         assert "WRONGPASS" in str(caught.value)
         assert "right" not in str(caught.value)
         moved = scenes.layout_of(scenes.look(fleet, spec))
@@ -466,8 +466,8 @@ def test_an_agent_moves_nothing_and_says_what_is_to_be_moved() -> None:
         scenes.run_fresh(fleet)
         spec = become(fleet, declared(4, 0, planned_layout(4, first.layout)))
         error = scenes.blocked_reason(fleet, replace(spec, may_move=False))
-        assert "4096 slots are with another shard than declared" in str(error)
-        assert "`pulumi up` moves them" in str(error)
+        assert "4096 slots are not on their desired shard" in str(error)
+        assert "`pulumi up` to migrate them" in str(error)
         view = scenes.look(fleet, spec)
         assert scenes.layout_of(view) == dict(enumerate(first.layout))
         assert len(view.nodes[Member(3, 0)].peers) == 3, "but it has joined"

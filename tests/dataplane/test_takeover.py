@@ -31,7 +31,7 @@ def test_copies_take_over_when_declared_and_the_lost_come_back_as_replicas(line:
         lost = [scenes.primaries(view)[shard] for shard in (0, 1)]
         replicas = [Member(member.shard, 1 - member.ordinal) for member in lost]
         fleet.stop(*lost)
-        with pytest.raises(errors.DeadlineExceeded, match="a majority of the primaries comes back and elects"):
+        with pytest.raises(errors.DeadlineExceeded, match="a majority of the primaries returns and elects"):
             scenes.run(fleet, deadline_s=3 * NODE_TIMEOUT_MS / 1000 + 2)
         assert not any(scenes.look(fleet).nodes[replica].slots for replica in replicas), "nobody declared it"
 
@@ -39,7 +39,7 @@ def test_copies_take_over_when_declared_and_the_lost_come_back_as_replicas(line:
         with_takeover = replace(SPEC, takeover_after_s=1.0)
         with pytest.raises(errors.DeadlineExceeded, match="running Pod"):
             scenes.run(fleet, with_takeover, told=reports, deadline_s=15)
-        assert any("TAKE OVER WITHOUT AN ELECTION" in step for step in reports.done)
+        assert any("CLUSTER FAILOVER TAKEOVER" in step for step in reports.done)
         for replica, gone in zip(replicas, lost, strict=True):
             fleet.await_state_ok(replica)
             assert scenes.look(fleet).nodes[replica].slots == view.nodes[gone].slots
@@ -64,7 +64,7 @@ def test_a_takeover_that_was_stopped_between_two_shards_is_finished_by_the_next_
         return replace(next_plan, actions=tuple(step for step in next_plan.actions if step not in others))
 
     def may_go_on() -> None:
-        if any("TAKE OVER" in step for step in reports.done):
+        if any("CLUSTER FAILOVER TAKEOVER" in step for step in reports.done):
             raise errors.Interrupted("the parent process is gone")
 
     with Fleet(SPEC, line) as fleet:

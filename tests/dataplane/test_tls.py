@@ -75,7 +75,7 @@ def test_refuses_a_certificate_with_another_name(tmp_path: Path, name: str) -> N
 def test_refuses_a_certificate_that_nobody_vouches_for(tmp_path: Path) -> None:
     with (
         listening(Authority(tmp_path / "one").server(NAME)) as endpoint,
-        pytest.raises(errors.ConnectFailed, match="See whether the server speaks TLS and who signed it"),
+        pytest.raises(errors.ConnectFailed, match="Check that the server has TLS enabled"),
     ):
         dialer(Authority(tmp_path / "other")).dial(endpoint, 5)
 

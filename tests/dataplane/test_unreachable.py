@@ -92,23 +92,23 @@ def outcome_of(endpoint: Endpoint, *, password: str | None = None) -> Unreachabl
 @pytest.mark.parametrize(
     ("answer", "why", "text"),
     [
-        (always(b"-LOADING server is loading the dataset in memory\r\n"), Why.LOADING, "still reads its dataset"),
-        (always(b"-NOAUTH Authentication required.\r\n"), Why.AUTH_FAILED, "refused to let us in"),
-        (always(b"-WRONGPASS invalid username-password pair\r\n"), Why.AUTH_FAILED, "Compare the password"),
-        (always(b"-NOPERM User default has no permissions\r\n"), Why.RIGHT_MISSING, "Grant the user the right"),
+        (always(b"-LOADING server is loading the dataset in memory\r\n"), Why.LOADING, "still loading its dataset"),
+        (always(b"-NOAUTH Authentication required.\r\n"), Why.AUTH_FAILED, "authentication failed"),
+        (always(b"-WRONGPASS invalid username-password pair\r\n"), Why.AUTH_FAILED, "password in the Secret"),
+        (always(b"-NOPERM User default has no permissions\r\n"), Why.RIGHT_MISSING, "ACL rules"),
         (always(b"-ERR something is odd\r\n"), Why.ERROR_REPLY, "something is odd"),
         (always(b"-ERR This instance has cluster support disabled\r\n"), Why.ERROR_REPLY, "cluster support disabled"),
         (always(b"-ERR max number of clients reached\r\n"), Why.CONNECT_FAILED, "max number of clients"),
-        (always(b"+OK\r\n"), Why.NOT_UNDERSTOOD, "doesn't speak like a server of a cluster"),
-        (always(b":1\r\n"), Why.NOT_UNDERSTOOD, "doesn't speak like a server of a cluster"),
-        (always(b"$-1\r\n"), Why.NOT_UNDERSTOOD, "doesn't speak like a server of a cluster"),
-        (always(b"*0\r\n"), Why.NOT_UNDERSTOOD, "doesn't speak like a server of a cluster"),
-        (always(b"$5\r\n\xff\xfe\xfd\xfc\xfb\r\n"), Why.NOT_UNDERSTOOD, "doesn't speak like a server of a cluster"),
-        (always(b"HTTP/1.1 400 Bad Request\r\n\r\n"), Why.NOT_UNDERSTOOD, "doesn't speak the protocol"),
-        (always(b"$nonsense\r\n"), Why.NOT_UNDERSTOOD, "couldn't be read"),
+        (always(b"+OK\r\n"), Why.NOT_UNDERSTOOD, "not that of a Valkey cluster node"),
+        (always(b":1\r\n"), Why.NOT_UNDERSTOOD, "not that of a Valkey cluster node"),
+        (always(b"$-1\r\n"), Why.NOT_UNDERSTOOD, "not that of a Valkey cluster node"),
+        (always(b"*0\r\n"), Why.NOT_UNDERSTOOD, "not that of a Valkey cluster node"),
+        (always(b"$5\r\n\xff\xfe\xfd\xfc\xfb\r\n"), Why.NOT_UNDERSTOOD, "not that of a Valkey cluster node"),
+        (always(b"HTTP/1.1 400 Bad Request\r\n\r\n"), Why.NOT_UNDERSTOOD, "not valid RESP"),
+        (always(b"$nonsense\r\n"), Why.NOT_UNDERSTOOD, "cannot parse the reply"),
         (hangs_up, Why.CONNECT_FAILED, ""),
-        (drips, Why.NO_ANSWER, "no answer within 0.7 s"),
-        (is_silent, Why.NO_ANSWER, "no answer"),
+        (drips, Why.NO_ANSWER, "no reply within 0.7 s"),
+        (is_silent, Why.NO_ANSWER, "reply"),
     ],
 )
 def test_tells_failures_apart(answer: Callable[[socket.socket], None], why: Why, text: str) -> None:
@@ -189,7 +189,7 @@ def test_a_frozen_replica_is_awaited_and_nothing_is_written_meanwhile(line: str)
         fleet.servers[Member(0, 1)].freeze()
         running = {m: e for m, e in fleet.directory().items() if m != Member(0, 1)}
         before = scenes.commands_counted(fleet, running)
-        with pytest.raises(errors.DeadlineExceeded, match="s0-1: wait until it answers"):
+        with pytest.raises(errors.DeadlineExceeded, match="s0-1: wait until it responds"):
             scenes.run(fleet, deadline_s=4)
         scenes.assert_only_reads(before, scenes.commands_counted(fleet, running))
         threading.Timer(1.0, fleet.servers[Member(0, 1)].thaw).start()
@@ -222,7 +222,7 @@ def test_a_wrong_password_needs_a_person(line: str) -> None:
         fleet.start()
         fleet.password = "wr0ng!"  # noqa: S105
         error = scenes.blocked_reason(fleet)
-        assert "Compare the password in the Secret" in str(error)
+        assert "password in the Secret" in str(error)
         assert "wr0ng!" not in str(error) + repr(error)
 
 

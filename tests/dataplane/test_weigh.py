@@ -111,7 +111,9 @@ def test_progress_tells_slots_and_bytes_and_the_time_left(line: str, monkeypatch
         fleet.start(Member(3, 0))
         reports = scenes.Told()
         scenes.assert_ready(fleet, scenes.run(fleet, FOUR, told=reports), FOUR)
-    pattern = r"(\d+) of (\d+) slots moved, about (\d+) of (\d+) MB(, about \d+ (?:s|min) left)?; 4 of 4 members answer"
+    pattern = (
+        r"(\d+) of (\d+) slots migrated, about (\d+) of (\d+) MB(, about \d+ (?:s|min) left)?; 4 of 4 members reachable"
+    )
     lines = [match for update in reports.lines if (match := re.fullmatch(pattern, update.text))]
     assert len(lines) > 3
     assert {int(match[2]) for match in lines} == {4096}

@@ -47,26 +47,30 @@ def ours(error: Exception, endpoint: Endpoint) -> errors.ValkeyctlError:
     if isinstance(error, theirs.ResponseError | theirs.AuthenticationError | theirs.BusyLoadingError):
         return of_reply(error, endpoint)
     if isinstance(error, theirs.TimeoutError | TimeoutError):
-        return errors.NoAnswer("no answer in time", where=location)
+        return errors.NoAnswer("timed out waiting for a reply", where=location)
     # valkey-py wraps OS errors in its own message. The original error is more precise.
     cause = error.__context__ if isinstance(error.__context__, OSError) else error
     if isinstance(cause, ssl.SSLError | ConnectionRefusedError):
         return _not_connected(cause, location)
     if isinstance(error, theirs.InvalidResponse):
-        return errors.NotUnderstood("what answers there doesn't speak the protocol", where=location)
+        return errors.NotUnderstood("the reply is not valid RESP", where=location)
     if isinstance(error, theirs.ConnectionError | OSError):
         detail = cause.strerror if isinstance(cause, OSError) and cause.strerror else _short(cause)
         return errors.ConnectFailed(detail, where=location)
-    return errors.NotUnderstood(f"the answer couldn't be read ({type(error).__name__})", where=location)
+    return errors.NotUnderstood(f"cannot parse the reply ({type(error).__name__})", where=location)
 
 
 def _not_connected(error: ssl.SSLError | ConnectionRefusedError, place: str) -> errors.ConnectFailed:
     if isinstance(error, ConnectionRefusedError):
-        return errors.NotListening("the server isn't running, or doesn't listen at its port yet", where=place)
+        return errors.NotListening("connection refused: the server is not running or not listening yet", where=place)
     detail = _short(error)
-    renew = "Renew the certificate in the Secret: servers load it." if "expired" in detail else ""
+    renew = "Renew the certificate in the Secret; the servers reload it." if "expired" in detail else ""
     return errors.ConnectFailed(
-        f"TLS failed: {detail}", where=place, remedy=renew or "See whether the server speaks TLS and who signed it."
+        "TLS failed",
+        where=place,
+        cause=detail,
+        remedy=renew
+        or "Check that the server has TLS enabled and that `ca.crt` holds the CA that signed its certificate.",
     )
 
 
@@ -78,18 +82,24 @@ def of_reply(error: Exception, endpoint: Endpoint) -> errors.ValkeyctlError:
     """
     location, text = where(endpoint), _short(error)
     if isinstance(error, theirs.NoPermissionError) or text.startswith("NOPERM"):
-        return errors.RightMissing(text, where=location, remedy="Grant the user the right, or name another user.")
+        return errors.RightMissing(
+            "permission denied",
+            where=location,
+            cause=text,
+            remedy="Allow the command in the user's ACL rules, or use another user.",
+        )
     if isinstance(error, theirs.AuthenticationError | theirs.AuthenticationWrongNumberOfArgsError) or _AUTH_REPLY.match(
         text
     ):
         return errors.AuthFailed(
-            f"the server refused to let us in: {text}",
+            "authentication failed",
+            cause=text,
             where=location,
-            remedy="Compare the password in the Secret with the one that the server was started with.",
+            remedy="Check that the password in the Secret is the one that the server was started with.",
         )
     if isinstance(error, theirs.BusyLoadingError) or text.startswith("LOADING"):
-        return errors.Loading("the server still reads its dataset", where=location)
-    return errors.ErrorReply(f"the server answered: {text}", where=location)
+        return errors.Loading("the server is still loading its dataset", where=location)
+    return errors.ErrorReply("the server returned an error", where=location, cause=text)
 
 
 def _short(error: BaseException) -> str:

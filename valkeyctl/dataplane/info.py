@@ -168,10 +168,10 @@ def memory_of(facts: Mapping[str, str]) -> Memory | None:
 class DiskProblem(StrEnum):
     """A persistence problem that `INFO persistence` reports. The values are for display; compare with the members."""
 
-    AOF_WRITE_FAILED = "the append-only file couldn't be written to"
-    AOF_DISABLED = "it writes no append-only file yet"
-    AOF_REWRITING = "its append-only file is still being written"
-    RDB_SAVE_FAILED = "the last snapshot couldn't be written"
+    AOF_WRITE_FAILED = "the last AOF write failed"
+    AOF_DISABLED = "AOF is not enabled yet"
+    AOF_REWRITING = "an AOF rewrite is in progress"
+    RDB_SAVE_FAILED = "the last RDB save failed"
 
 
 def disk_trouble(facts: Mapping[str, str], *, snapshots: bool = True) -> str:

@@ -147,9 +147,9 @@ class Spec:
             raise ValueError(f"replicas must be 0 to {MAX_REPLICAS}, got {self.replicas}")
         for shard, ordinal in self.primaries.items():
             if not (0 <= shard < self.shards and 0 <= ordinal <= self.replicas):
-                raise ValueError(f"there is no member {Member(shard, ordinal)} to be a primary")
+                raise ValueError(f"the desired primary {Member(shard, ordinal)} is not a member")
         if len(self.layout) != self.shards:
-            raise InvalidSlots(f"the layout has {len(self.layout)} shards where {self.shards} are declared")
+            raise InvalidSlots(f"the layout has {len(self.layout)} shards, but the spec has {self.shards}")
         problem = uncovered(self.layout)
         if problem:
             raise InvalidSlots(problem)

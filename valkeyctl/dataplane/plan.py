@@ -11,7 +11,7 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
 from valkeyctl.dataplane.steps import CompletedStep, Wait
 
-IS_REPLACED = "its Pod is replaced, once a replica has its data"
+IS_REPLACED = "a replica has its data and its Pod is replaced"
 """The text of the wait for a member whose endpoint is `leaving`."""
 
 

@@ -133,7 +133,7 @@ class ConnectionPool:
 
         def late(member: Member) -> errors.ValkeyctlError:
             self._abort(member)
-            return errors.NoAnswer(f"no answer within {self._timeout_s:g} s", where=where(endpoints[member]))
+            return errors.NoAnswer(f"no reply within {self._timeout_s:g} s", where=where(endpoints[member]))
 
         return fan_out(endpoints, one, max_parallel=self._max_parallel, timeout_s=self._timeout_s, late=late)
 
@@ -272,7 +272,7 @@ def unreachable(endpoint: Endpoint, error: errors.ValkeyctlError) -> Unreachable
 
 def still_loading(endpoint: Endpoint) -> Unreachable:
     """Return the outcome for a server whose INFO reports that it is still loading its AOF or RDB."""
-    return unreachable(endpoint, errors.Loading("the server still reads its dataset", where=where(endpoint)))
+    return unreachable(endpoint, errors.Loading("the server is still loading its dataset", where=where(endpoint)))
 
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -33,13 +33,13 @@ class Weight:
     def describe(self) -> str:
         """Describe the size for display after a line that names the slots."""
         if not self.sizes:
-            return "what they hold isn't known: their owners don't answer" if self.unknown else ""
+            return "size unknown: their owners are unreachable" if self.unknown else ""
         keys = sum(self.keys.values())
         size = amount(sum(self.sizes.values()))
         contents = f"{keys:,} {'key' if keys == 1 else 'keys'}, {size}" if keys else "no keys"
         if not self.unknown:
             return f"they hold {contents}"
-        return f"{len(self.sizes)} of them hold {contents}; the owners of the other {len(self.unknown)} don't answer"
+        return f"{len(self.sizes)} of them hold {contents}; the owners of the other {len(self.unknown)} are unreachable"
 
 
 def amount(size: float, *, of: float | None = None) -> str:
@@ -127,7 +127,7 @@ class MoveClock:
 def told(every: SlotSet, left: SlotSet, weight: Weight | None, elapsed_s: float) -> str:
     """Format migration progress: migrated and total slots, bytes if known, and the estimated time left."""
     done = len(every) - len(left)
-    parts = [f"{done} of {len(every)} slots moved"]
+    parts = [f"{done} of {len(every)} slots migrated"]
     total, remaining = (weight.size_of(every), weight.size_of(left)) if weight is not None else (0.0, 0.0)
     is_large = total >= MB
     if is_large:

@@ -28,15 +28,17 @@ class SlotSet:
         for part in text.split(",") if text.strip() else []:
             first, dash, last = (p.strip() for p in part.partition("-"))
             if not _is_number(first) or (dash and not _is_number(last)):
-                raise InvalidSlots(f"{part.strip()!r} isn't a slot or a range of slots", remedy='Write "0-5460,7000".')
+                raise InvalidSlots(
+                    f"{part.strip()!r} is not a slot or a range of slots", remedy='Use the format "0-5460,7000".'
+                )
             low, high = int(first), int(last or first)
             if high >= SLOTS or low >= SLOTS:
-                raise InvalidSlots(f"{part.strip()!r} goes beyond the last slot, {SLOTS - 1}")
+                raise InvalidSlots(f"{part.strip()!r} exceeds the last slot, {SLOTS - 1}")
             if high < low:
                 raise InvalidSlots(f"{part.strip()!r} ends before it starts")
             new = _range_bits(low, high)
             if bits & new:
-                raise InvalidSlots(f"{part.strip()!r} names slots that were named before it")
+                raise InvalidSlots(f"{part.strip()!r} repeats slots that are already listed")
             bits |= new
         return cls(bits)
 
@@ -140,10 +142,10 @@ def uncovered(layout: Layout) -> str:
     covered = EMPTY
     for shard, slots in enumerate(layout):
         if covered & slots:
-            return f"shard {shard} names slots that another shard has: {covered & slots}"
+            return f"shard {shard} overlaps another shard in slots {covered & slots}"
         covered |= slots
     missing = SlotSet.all() - covered
-    return f"no shard has the slots {missing}" if missing else ""
+    return f"slots {missing} are not assigned to any shard" if missing else ""
 
 
 def parse_layout(declared: Mapping[int, str]) -> Layout:
@@ -153,7 +155,7 @@ def parse_layout(declared: Mapping[int, str]) -> Layout:
     duplicated.
     """
     if sorted(declared) != list(range(len(declared))):
-        raise InvalidSlots(f"shards are numbered from 0 without a gap, got {', '.join(map(str, sorted(declared)))}")
+        raise InvalidSlots(f"shards must be numbered consecutively from 0, got {', '.join(map(str, sorted(declared)))}")
     layout: list[SlotSet] = []
     for shard in range(len(declared)):
         try:

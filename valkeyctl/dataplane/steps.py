@@ -66,7 +66,7 @@ class SetEpoch(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
-        return f"{self.member}: set config epoch {self.epoch}"
+        return f"{self.member}: set config epoch {self.epoch} (CLUSTER SET-CONFIG-EPOCH)"
 
 
 @dataclass(frozen=True)
@@ -83,7 +83,8 @@ class AssignSlots(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
-        return f"{self.member}: assign slots {self.slots}{', whose owner is gone with its data' if self.lost else ''}"
+        text = f"{self.member}: assign slots {self.slots} (CLUSTER ADDSLOTSRANGE)"
+        return f"{text}; DATA LOSS: their previous owner and its keys are gone" if self.lost else text
 
 
 @dataclass(frozen=True)
@@ -94,7 +95,7 @@ class DropSlots(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
-        return f"{self.member}: drop its empty claim to slots {self.slots}"
+        return f"{self.member}: drop its empty claim to slots {self.slots} (CLUSTER DELSLOTSRANGE)"
 
 
 @dataclass(frozen=True)
@@ -106,7 +107,7 @@ class Introduce(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
-        return f"{self.member}: meet {self.to}"
+        return f"{self.member}: meet {self.to} (CLUSTER MEET)"
 
 
 @dataclass(frozen=True)
@@ -118,7 +119,7 @@ class Remind(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
-        return f"{self.member}: tell its role and slots to {self.to}"
+        return f"{self.member}: announce its role and slots to {self.to} (CLUSTER MEET)"
 
 
 @dataclass(frozen=True)
@@ -130,7 +131,7 @@ class Replicate(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
-        return f"{self.member}: replicate {self.primary}"
+        return f"{self.member}: replicate {self.primary} (CLUSTER REPLICATE)"
 
 
 @dataclass(frozen=True)
@@ -141,7 +142,7 @@ class Detach(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
-        return f"{self.member}: stop replicating a node of another shard"
+        return f"{self.member}: stop replicating a node of another shard (CLUSTER REPLICATE NO ONE)"
 
 
 @dataclass(frozen=True)
@@ -152,7 +153,7 @@ class Promote(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
-        return f"{self.member}: ask to be elected primary, its primary is gone"
+        return f"{self.member}: start an election because its primary is gone (CLUSTER FAILOVER FORCE)"
 
 
 @dataclass(frozen=True)
@@ -175,8 +176,8 @@ class TakeOver(AtMember):
     def describe(self) -> str:
         """Return a one-line description, for display only."""
         return (
-            f"{self.member}: TAKE OVER WITHOUT AN ELECTION, as declared under `takeover`: the majority of the "
-            "primaries is gone, and with them what only they had"
+            f"{self.member}: take over without an election, as `takeover` allows (CLUSTER FAILOVER TAKEOVER); "
+            "DATA LOSS: a majority of the primaries is gone, and their unreplicated writes are lost"
         )
 
 
@@ -197,7 +198,7 @@ class Switchover(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
-        return f"{self.member}: take the primary's role over from {self.primary}"
+        return f"{self.member}: switch over from {self.primary} (CLUSTER FAILOVER)"
 
 
 @dataclass(frozen=True)
@@ -213,7 +214,7 @@ class Forget(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
-        return f"{self.member}: forget {self.who} ({self.node_id[:8]})"
+        return f"{self.member}: forget {self.who} (CLUSTER FORGET {self.node_id[:8]})"
 
 
 @dataclass(frozen=True)
@@ -224,7 +225,7 @@ class CloseSlot(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
-        return f"{self.member}: close slot {self.slot}"
+        return f"{self.member}: close slot {self.slot} (CLUSTER SETSLOT STABLE)"
 
 
 @dataclass(frozen=True)
@@ -244,7 +245,7 @@ class MigrateSlots(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
-        return f"{self.member}: move {counted(self.slots)} to {self.to}"
+        return f"{self.member}: migrate {counted(self.slots)} to {self.to} (CLUSTER MIGRATESLOTS)"
 
 
 @dataclass(frozen=True)
@@ -267,7 +268,7 @@ class MoveKeys(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
-        return f"{self.member}: move slots to {self.to}, key by key"
+        return f"{self.member}: migrate slots to {self.to} key by key (MIGRATE)"
 
 
 @dataclass(frozen=True)
@@ -283,7 +284,7 @@ class Leave(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
-        return f"{self.member}: leave the cluster"
+        return f"{self.member}: leave the cluster (CLUSTER RESET HARD)"
 
 
 @dataclass(frozen=True)
@@ -294,7 +295,7 @@ class ResetNode(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
-        return f"{self.member}: start anew, under an id that nobody has forgotten"
+        return f"{self.member}: get a new node ID because its current one may be banned (CLUSTER RESET HARD)"
 
 
 @dataclass(frozen=True)
@@ -310,13 +311,13 @@ class LeaveForeignCluster(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
-        return f"{self.member}: leave a cluster that isn't this instance's, with nothing of it"
+        return f"{self.member}: leave a foreign cluster, of which it holds no data (CLUSTER RESET HARD)"
 
 
 def counted(slots: SlotSet) -> str:
     """Format slots for display: the ranges if there are at most two, otherwise the count and the first slot."""
     noun = "slot" if len(slots) == 1 else "slots"
-    return f"{noun} {slots}" if len(slots.ranges) <= 2 else f"{len(slots)} {noun} from {slots.ranges[0][0]} on"
+    return f"{noun} {slots}" if len(slots.ranges) <= 2 else f"{len(slots)} {noun} starting at {slots.ranges[0][0]}"
 
 
 @dataclass(frozen=True)
@@ -327,7 +328,7 @@ class SetNodeTimeout(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
-        return f"{self.member}: set the node timeout to {self.timeout_ms} ms"
+        return f"{self.member}: set the node timeout to {self.timeout_ms} ms (CONFIG SET cluster-node-timeout)"
 
 
 @dataclass(frozen=True)
@@ -364,25 +365,28 @@ Action = (
 )
 Step = Action | Wait
 
-_TOGETHER: dict[type[Action], str] = {
-    SetEpoch: "set the config epochs of",
-    AssignSlots: "assign slots to",
-    DropSlots: "drop empty claims to slots of",
-    Introduce: "introduce to the others",
-    Remind: "tell the others the slots of",
-    Replicate: "attach to their primaries",
-    Detach: "detach",
-    Promote: "ask to be elected",
-    TakeOver: "without an election, as declared under `takeover`, the majority being gone, TAKE OVER at",
-    Switchover: "take the primaries' roles over at",
-    Forget: "forget nodes that are gone at",
-    CloseSlot: "close slots of",
-    MigrateSlots: "move slots from",
-    MoveKeys: "move slots from",
-    Leave: "make leave the cluster",
-    ResetNode: "start anew, under ids that nobody has forgotten,",
-    LeaveForeignCluster: "leave a cluster that isn't this instance's:",
-    SetNodeTimeout: "set the node timeouts of",
+_SUMMARIES: dict[type[Action], str] = {
+    SetEpoch: "set config epochs (CLUSTER SET-CONFIG-EPOCH)",
+    AssignSlots: "assign slots (CLUSTER ADDSLOTSRANGE)",
+    DropSlots: "drop empty claims to slots (CLUSTER DELSLOTSRANGE)",
+    Introduce: "meet the other nodes (CLUSTER MEET)",
+    Remind: "announce roles and slots (CLUSTER MEET)",
+    Replicate: "replicate their primaries (CLUSTER REPLICATE)",
+    Detach: "stop replicating nodes of other shards (CLUSTER REPLICATE NO ONE)",
+    Promote: "start elections (CLUSTER FAILOVER FORCE)",
+    TakeOver: (
+        "take over without an election, as `takeover` allows (CLUSTER FAILOVER TAKEOVER); "
+        "DATA LOSS: a majority of the primaries is gone, and their unreplicated writes are lost"
+    ),
+    Switchover: "switch over (CLUSTER FAILOVER)",
+    Forget: "forget nodes that are gone (CLUSTER FORGET)",
+    CloseSlot: "close slots (CLUSTER SETSLOT STABLE)",
+    MigrateSlots: "migrate slots (CLUSTER MIGRATESLOTS)",
+    MoveKeys: "migrate slots key by key (MIGRATE)",
+    Leave: "leave the cluster (CLUSTER RESET HARD)",
+    ResetNode: "get new node IDs (CLUSTER RESET HARD)",
+    LeaveForeignCluster: "leave a foreign cluster (CLUSTER RESET HARD)",
+    SetNodeTimeout: "set the node timeout (CONFIG SET cluster-node-timeout)",
 }
 _MAX_LINES_PER_TYPE = 4
 
@@ -399,7 +403,7 @@ def summarize_steps(done: Iterable[Action]) -> tuple[CompletedStep, ...]:
             continue
         members = sorted({step.member for step in group})
         more = f" and {len(members) - 8} more" if len(members) > 8 else ""
-        message = f"{_TOGETHER[kind]} {', '.join(map(str, members[:8]))}{more}"
+        message = f"{', '.join(map(str, members[:8]))}{more}: {_SUMMARIES[kind]}"
         shards = frozenset(member.shard for member in members)
         records.append(CompletedStep(message, shards, kind, any(step.discards_writes for step in group), tuple(group)))
     return tuple(records)

@@ -56,7 +56,7 @@ def context_of(certificates: Certificates, protocol: int) -> ssl.SSLContext:
     # A CA bundle may have non-ASCII comments between its certificates, which `cadata` rejects.
     ca_bundle = certificates.authority.encode("ascii", "ignore").decode()
     if not ca_bundle.strip():
-        raise ssl.SSLError("there is no authority in it")
+        raise ssl.SSLError("the CA bundle is empty")
     context.load_verify_locations(cadata=ca_bundle)
     return context
 
@@ -156,15 +156,15 @@ def _handshake(certificates: Certificates, flags: ssl.VerifyFlags) -> dict[str, 
                 pass
         if not waiting:
             return dict(client_ssl.getpeercert() or {})
-    raise ssl.SSLError("the greeting doesn't come to an end")
+    raise ssl.SSLError("the TLS handshake did not complete")
 
 
 def _describe_error(error: ssl.SSLError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         return error.verify_message
     if getattr(error, "reason", "") == "KEY_VALUES_MISMATCH":
-        return "the key is another one's"
-    return "it isn't readable"
+        return "the private key does not match the certificate"
+    return "the PEM data cannot be parsed"
 
 
 def _covers(pattern: str, name: str) -> bool:

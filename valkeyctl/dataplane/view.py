@@ -25,10 +25,10 @@ class Why(StrEnum):
 
     CONNECT_FAILED = "connect failed"
     NOT_LISTENING = "not listening"
-    NO_ANSWER = "no answer"
-    NOT_UNDERSTOOD = "not understood"
+    NO_ANSWER = "no reply"
+    NOT_UNDERSTOOD = "invalid reply"
     AUTH_FAILED = "authentication failed"
-    RIGHT_MISSING = "right missing"
+    RIGHT_MISSING = "permission denied"
     LOADING = "loading"
     ERROR_REPLY = "error reply"
 
@@ -309,7 +309,7 @@ def disks_written(nodes: Iterable[_Writes]) -> Condition:
     failing = [f"{node.member}: {node.disk_trouble}" for node in nodes if node.disk_trouble]
     if not failing:
         return Condition(DISKS, Status.TRUE, "AllWritten")
-    message = f"{few(failing)}; it refuses writes until there is room: `persistence.size` can grow"
+    message = f"{few(failing)}; writes are rejected until the volume has free space: increase `persistence.size`"
     return Condition(DISKS, Status.FALSE, "WriteFailed", message)
 
 

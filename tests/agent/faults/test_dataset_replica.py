@@ -190,9 +190,7 @@ def test_a_full_disk_is_told_and_not_ready(line: str) -> None:
         eventually(lambda: pod.probe("/ready")[0] == 200, pods)
         with pytest.raises(valkey.ValkeyError, match="MISCONF"):
             pods.fill()
-        eventually(
-            lambda: pod.probe("/ready") == (503, "refuses writes: the append-only file couldn't be written to"), pods
-        )
+        eventually(lambda: pod.probe("/ready") == (503, "refuses writes: the last AOF write failed"), pods)
         spec = replace(pods.data_spec, persistent=True)
         found = report(spec, observe(spec, pods.directory(), pods.dialer))
         assert found.condition("DisksWritten").reason == "WriteFailed"

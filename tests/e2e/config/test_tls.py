@@ -37,7 +37,7 @@ def test_a_cluster_speaks_nothing_else_and_takes_renewed_certificates(
     # After a broken renewal, the servers keep their current certificate and `status` reports the problem.
     certified.spoil()
     status = " ".join(stack.valkeyctl("status", "-n", namespace).split())
-    assert "the key is another one's" in status
+    assert "the private key does not match the certificate" in status
     assert "unreachable" not in status.lower()
 
     stack.configure({INSTANCE: small(shards=4)})

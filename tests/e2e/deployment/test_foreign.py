@@ -89,7 +89,7 @@ def test_two_instances_of_one_namespace_cannot_merge(sandbox: Sandbox, kube: Kub
 
     eventually("the two instances meet", met, timeout_s=30, pause_s=1)
     refused = stack.up(expect=-1)
-    assert "belongs to somebody else" in refused.output
+    assert "does not belong to this instance" in refused.output
     assert "two-s0-0" in refused.output
     assert "Traceback" not in refused.output
     assert probe.ask(kube, sandbox.namespace, "two")["two-s0-0"].node_id == foreign.node_id

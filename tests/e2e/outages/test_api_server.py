@@ -29,7 +29,7 @@ def scale_without_it(sandbox: Sandbox, stack: Stack, kube: Kube, shards: int) ->
     stack.configure({INSTANCE: small(shards=shards, version=VERSION)})
     with client.writing(INSTANCE, alone=True) as record:
         scaling = stack.start("up", "--yes", "--skip-preview")
-        scaling.until(lambda mark: mark.startswith("say SlotAssignment") and "slots moved" in mark)
+        scaling.until(lambda mark: mark.startswith("say SlotAssignment") and "slots migrated" in mark)
         kill(running(Layout(state_dir()).id, "kube-apiserver"))
         interrupted = stack.finish(scaling, expect=None)
         assert "Traceback" not in interrupted.output

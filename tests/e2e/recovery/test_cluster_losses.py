@@ -30,7 +30,7 @@ def test_a_lost_majority_is_told_and_taken_over_from_as_declared(
 
         formed.stack.configure({INSTANCE: unattended(takeover={"afterSeconds": 10})})
         running = formed.stack.start("up", "--yes", "--skip-preview")
-        running.until(lambda mark: "TAKE OVER" in mark)
+        running.until(lambda mark: "CLUSTER FAILOVER TAKEOVER" in mark)
         for process in thaw:
             process.thaw()
         formed.stack.finish(running)

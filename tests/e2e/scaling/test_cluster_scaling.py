@@ -52,7 +52,7 @@ def test_a_scale_in_outlives_a_primary_that_is_lost_as_it_gives_its_slots_away(s
     stack.configure({INSTANCE: small(**older)})
     with client.writing(INSTANCE) as record:
         scaling = stack.start("up", "--yes", "--skip-preview")
-        scaling.until(lambda mark: mark.startswith("say SlotAssignment") and "slots moved" in mark)
+        scaling.until(lambda mark: mark.startswith("say SlotAssignment") and "slots migrated" in mark)
         kube.delete("pods", sandbox.namespace, victim, grace_s=0)
         stack.finish(scaling, expect=None, timeout_s=SCALED_S)
         stack.up(timeout_s=SCALED_S)

@@ -56,7 +56,7 @@ def scale_out_and_in(sandbox: Sandbox, kube: Kube, version: str) -> None:
     assert f"to do: {summary}; they hold {keys:,} keys, less than 1 MB" in preview
     with client.writing(INSTANCE) as record:
         marks = stack.up().log.marks
-        assert any(re.match(r"say SlotAssignment .* 4096 of 4096 slots moved", mark.text) for mark in marks), marks
+        assert any(re.match(r"say SlotAssignment .* 4096 of 4096 slots migrated", mark.text) for mark in marks), marks
         more = probe.layout(probe.assert_ready(kube, namespace, INSTANCE, shards=4))
         assert moved(before, more) == 4096, "the fewest"
         stack.run("preview", "--expect-no-changes")
@@ -160,7 +160,7 @@ def test_a_shard_whose_slots_could_not_be_taken_back_is_kept(shared: Callable[..
     written = client.write(INSTANCE, 1500)
     shards(stack, 4)
     # Once started, an atomic slot migration continues on the servers even if pulumi is killed.
-    _killed_when(stack, lambda mark: re.search(r"^say SlotAssignment.* move .*slots?.* to s3-", mark) is not None)
+    _killed_when(stack, lambda mark: re.search(r"^say SlotAssignment.* migrate .*slots?.* to s3-", mark) is not None)
     shards(stack, 3)
     with Holding(kube, formed.namespace):
         refused = stack.up("--continue-on-error", expect=-1).output

@@ -223,8 +223,8 @@ def test_the_declared_takeover_counts_from_when_the_own_server_missed_them(
     assert sorted(m for m, node in look(formed.fleet).nodes.items() if node.slots)[:2] != sorted(lost)
     assert all(look(formed.fleet).nodes[heir].slots for heir in heirs), agent.log
     assert "WARNING leader" in agent.log
-    assert "TAKE OVER WITHOUT AN ELECTION" in agent.log
-    assert any("TAKE OVER" in text for _, _, text in formed.events())
+    assert "CLUSTER FAILOVER TAKEOVER" in agent.log
+    assert any("CLUSTER FAILOVER TAKEOVER" in text for _, _, text in formed.events())
 
 
 def test_a_pod_that_stays_away_is_told_with_its_reason_and_tried_again_ever_less(

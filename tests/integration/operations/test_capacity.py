@@ -48,7 +48,7 @@ def test_it_is_told_by_the_preview_refused_by_up_and_can_be_taken_back(
     capsys.readouterr()
     news = stage.inputs(slots=MOST_TO_ONE, settings=little)
     assert SlotAssignmentProvider().diff("id", stage.outs, news).changes
-    why = r"shard 0 would need about 2\d of 18 MB of `maxmemory`, and `noeviction` refuses writes then"
+    why = r"shard 0 would need about 2\d of 18 MB of `maxmemory`, and `noeviction` would reject writes"
     assert re.search(f"`up` will move no slot: .*{why}", capsys.readouterr().err)
     told = stage.fake.objects[DECLARED]
     with pytest.raises(ConvergeFailed, match=why):
@@ -59,7 +59,7 @@ def test_it_is_told_by_the_preview_refused_by_up_and_can_be_taken_back(
     assert status.declared is not None
     assert describe_layout(status.declared.layout) == before["layout"], "and so does who is asked later what it is"
     assert stage.update(settings=little)["layout"] == before["layout"]
-    assert not any("move" in line for line in stage.done())
+    assert not any("migrate" in line for line in stage.done())
 
 
 @pytest.mark.core
@@ -67,7 +67,7 @@ def test_fewer_shards_are_refused_before_anything_is_written(stage: Stage) -> No
     """Pulumi had narrowed by then what the agents may touch: a shard that stayed had nobody to heal it."""
     objects = dict(stage.fake.objects)
     olds = {**stage.inputs(), "objects": [], "settings": {"maxmemory": LITTLE}}
-    with pytest.raises(Blocked, match=r"no shard was taken out: the slots don't fit .* shard 0 would need"):
+    with pytest.raises(Blocked, match=r"no shard was taken out: the slots do not fit .* shard 0 would need"):
         PreflightProvider().update("id", olds, {**olds, "shards": 1.0})
     assert stage.fake.objects == objects
     PreflightProvider().update("id", olds, {**olds, "shards": 1.0, "settings": {"maxmemory": MUCH}})

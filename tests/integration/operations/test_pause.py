@@ -312,7 +312,7 @@ def test_servers_whose_log_is_not_written_yet_are_not_stopped(formed: tuple[Scen
     scene, outs = formed
     primary = Member(0, int(outs["primaries"]["s0"][-1]))
     settings = {**SETTINGS, "appendonly": "yes"}
-    with pytest.raises(Blocked, match="s0-0: it writes no append-only file yet") as raised:
+    with pytest.raises(Blocked, match="s0-0: AOF is not enabled yet") as raised:
         prepare(scene, paused=True, settings=settings)
     assert "run `pulumi up` without `paused`" in str(raised.value)
     assert not told_agents(scene).paused

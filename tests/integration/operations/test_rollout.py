@@ -81,7 +81,7 @@ class Stage:
 
     def rolled(self) -> list[str]:
         """What a roll did, in its order."""
-        return [line for line in self.done() if "replaced Pod" in line or "role over" in line]
+        return [line for line in self.done() if "replaced Pod" in line or "switch over" in line]
 
 
 def stages(
@@ -126,7 +126,7 @@ def test_every_pod_is_replaced_in_order_and_no_write_is_lost(stage: Stage, capsy
         for shard in range(3)
         for line in (
             f"s{shard}-1: replaced Pod",
-            f"s{shard}-1: take the primary's role over from s{shard}-0",
+            f"s{shard}-1: switch over from s{shard}-0 (CLUSTER FAILOVER)",
             f"s{shard}-0: replaced Pod",
         )
     ]
@@ -228,7 +228,7 @@ def test_a_roll_that_is_stopped_after_each_step_is_finished(
 
     def keep_and_stop(account: ProgressReporter, steps: Sequence[CompletedStep]) -> None:
         keep(account, steps)
-        if any("replaced Pod" in step.message or "role over" in step.message for step in steps):
+        if any("replaced Pod" in step.message or "switch over" in step.message for step in steps):
             raise Interrupted("pulumi is gone")
 
     for stage in stages(fake, 3, 1, line):
@@ -284,7 +284,7 @@ def test_a_pod_that_leaves_and_never_started_uses_up_no_budget(stage: Stage) -> 
     assert stage.update(workload_revision="r2")["phase"] == "Ready"
     lines = stage.rolled()
     assert lines[0] == "s0-1: replaced Pod"
-    assert "role over" in lines[1], "one shard after the other all the same"
+    assert "switch over" in lines[1], "one shard after the other all the same"
 
 
 @pytest.fixture
@@ -347,7 +347,7 @@ def test_several_shards_at_a_time_though_the_own_budget_allows_one(stage: Stage)
     stage.update(workload_revision="r2", parallel_shards=3.0)
     lines = stage.rolled()
     assert lines[:3] == [f"s{shard}-1: replaced Pod" for shard in range(3)]
-    assert all("role over" in line for line in lines[3:6])
+    assert all("switch over" in line for line in lines[3:6])
     assert set(stage.sets.revisions().values()) == {"r2"}
 
 
@@ -461,8 +461,8 @@ def test_a_roll_spreads_roles_only_at_its_end(crowded: Stage) -> None:
     assert outs["primaries"] == {"s0": "sessions-s0-1", "s1": "sessions-s1-1", "s2": "sessions-s2-1"}
     assert writer.lost() == []
     lines = crowded.rolled()
-    assert ["role over" in line for line in lines[:9]] == [False, True, False] * 3, "the roll goes by what it needs"
-    assert lines[9:] == [f"s{shard}-1: take the primary's role over from s{shard}-0" for shard in (1, 2)]
+    assert ["switch over" in line for line in lines[:9]] == [False, True, False] * 3, "the roll goes by what it needs"
+    assert lines[9:] == [f"s{shard}-1: switch over from s{shard}-0 (CLUSTER FAILOVER)" for shard in (1, 2)]
     again = crowded.inputs(workload_revision="r2", **SPREAD)
     assert SlotAssignmentProvider().diff("id", crowded.outs, again).changes is False
 

@@ -61,7 +61,7 @@ def test_all_are_upgraded_before_a_new_shard_takes_slots(older: Stage) -> None:
     assert writer.lost() == []
     done = older.done()
     last_replaced = max(i for i, line in enumerate(done) if "replaced Pod" in line)
-    first_moved = min(i for i, line in enumerate(done) if "move slots" in line)
+    first_moved = min(i for i, line in enumerate(done) if "migrate slots" in line)
     assert last_replaced < first_moved, done
 
 

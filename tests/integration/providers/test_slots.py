@@ -255,7 +255,7 @@ def test_a_preview_of_members_that_are_all_silent_ends_soon_and_says_so(
     finally:
         for server in scene.fleet.servers.values():
             server.thaw()
-    assert told[0].endswith("; what they hold isn't known: their owners don't answer")
+    assert told[0].endswith("; size unknown: their owners are unreachable")
     assert sooner[0].endswith("; what they hold can't be asked now")
 
 

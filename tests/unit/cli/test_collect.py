@@ -230,7 +230,7 @@ def test_a_server_that_is_busy_for_seconds_is_waited_for(
         told = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
     finally:
         server.close()
-    assert "still reads its dataset" in told, told
+    assert "still loading its dataset" in told, told
 
 
 @pytest.mark.parametrize("architecture", ["cluster", "replica"])
@@ -243,7 +243,7 @@ def test_a_server_that_is_not_running_is_told_with_where_to_see_why(
     for ordinal in range(2):
         fake.put(f"{PODS}/sessions-s0-{ordinal}", pod(0, ordinal, podIP="127.0.0.1"))
     told = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
-    why = "the server isn't running, or doesn't listen at its port yet"
+    why = "connection refused: the server is not running or not listening yet"
     (line,) = (line for line in told.splitlines() if line.startswith("sessions-s0-1 "))
     assert line.endswith(f"  {why}"), "the table has the Pod's name already"
     assert f"MembersPresent is False (NotListening): sessions-s0-0 (127.0.0.1:1): {why}; " in told

@@ -134,10 +134,13 @@ def test_addresses_come_from_the_directory_alone() -> None:
 
 def test_many_steps_of_a_kind_are_one_line() -> None:
     few = [steps.Introduce(S00, S01), steps.SetEpoch(S10, 3)]
-    assert [step.message for step in steps.summarize_steps(few)] == ["s0-0: meet s0-1", "s1-0: set config epoch 3"]
+    assert [step.message for step in steps.summarize_steps(few)] == [
+        "s0-0: meet s0-1 (CLUSTER MEET)",
+        "s1-0: set config epoch 3 (CLUSTER SET-CONFIG-EPOCH)",
+    ]
     many = [steps.Replicate(Member(shard, 1), Member(shard, 0), "") for shard in range(12)]
     assert tuple(step.message for step in steps.summarize_steps(many)) == (
-        "attach to their primaries s0-1, s1-1, s2-1, s3-1, s4-1, s5-1, s6-1, s7-1 and 4 more",
+        "s0-1, s1-1, s2-1, s3-1, s4-1, s5-1, s6-1, s7-1 and 4 more: replicate their primaries (CLUSTER REPLICATE)",
     )
 
 

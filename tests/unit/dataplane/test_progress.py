@@ -26,32 +26,32 @@ def weight(slots: SlotSet, *, keys: int = 10, size: float = MB, unknown: SlotSet
 @pytest.mark.parametrize(
     ("left", "held", "elapsed_s", "line"),
     [
-        (ALL, None, 0.0, "0 of 100 slots moved"),
-        (ALL, weight(ALL), 9.0, "0 of 100 slots moved, about 0 of 100 MB"),
-        (SlotSet.span(25, 99), None, 5.0, "25 of 100 slots moved, about 15 s left"),
-        (SlotSet.span(25, 99), weight(ALL), 5.0, "25 of 100 slots moved, about 25 of 100 MB, about 15 s left"),
+        (ALL, None, 0.0, "0 of 100 slots migrated"),
+        (ALL, weight(ALL), 9.0, "0 of 100 slots migrated, about 0 of 100 MB"),
+        (SlotSet.span(25, 99), None, 5.0, "25 of 100 slots migrated, about 15 s left"),
+        (SlotSet.span(25, 99), weight(ALL), 5.0, "25 of 100 slots migrated, about 25 of 100 MB, about 15 s left"),
         # Asked when a quarter had moved already, of which nobody can tell any more.
         (
             SlotSet.span(50, 99),
             weight(SlotSet.span(25, 99)),
             60.0,
-            "50 of 100 slots moved, about 50 of 100 MB, about 60 s left",
+            "50 of 100 slots migrated, about 50 of 100 MB, about 60 s left",
         ),
-        (SlotSet.span(1, 99), weight(ALL, size=1.0), 1.0, "1 of 100 slots moved, about 2 min left"),
+        (SlotSet.span(1, 99), weight(ALL, size=1.0), 1.0, "1 of 100 slots migrated, about 2 min left"),
         (
             SlotSet.span(50, 99),
             weight(ALL, size=200 * MB),
             7200.0,
-            "50 of 100 slots moved, about 10.0 of 20.0 GB, about 2.0 h left",
+            "50 of 100 slots migrated, about 10.0 of 20.0 GB, about 2.0 h left",
         ),
         # Keys with one tag are all in one slot: what is left is told by their size, not by their slots.
         (
             SlotSet.span(99, 99),
             Weight({}, {**dict.fromkeys(ALL, 0.0), 0: 10 * MB, 99: 90 * MB}),
             2.0,
-            "99 of 100 slots moved, about 10 of 100 MB, about 18 s left",
+            "99 of 100 slots migrated, about 10 of 100 MB, about 18 s left",
         ),
-        (EMPTY, None, 5.0, "100 of 100 slots moved"),
+        (EMPTY, None, 5.0, "100 of 100 slots migrated"),
     ],
 )
 def test_tells_slots_bytes_and_the_time_left(left: SlotSet, held: Weight | None, elapsed_s: float, line: str) -> None:
@@ -82,9 +82,9 @@ def test_tells_bytes(size: float, of: float | None, text: str) -> None:
         (weight(ALL, keys=0, size=0), "they hold no keys"),
         (
             weight(ALL, unknown=SlotSet.span(100, 101)),
-            "100 of them hold 1,000 keys, about 100 MB; the owners of the other 2 don't answer",
+            "100 of them hold 1,000 keys, about 100 MB; the owners of the other 2 are unreachable",
         ),
-        (Weight(unknown=ALL), "what they hold isn't known: their owners don't answer"),
+        (Weight(unknown=ALL), "size unknown: their owners are unreachable"),
         (Weight(), ""),
     ],
 )
@@ -107,8 +107,8 @@ def test_the_line_changes_no_more_than_twice_a_second(clock: list[float]) -> Non
         lines.append(moves.line())
         clock[0] += 1 / 32
     assert len(set(lines)) == 4, "in two seconds"
-    assert lines[0] == "0 of 100 slots moved"
-    assert lines[-1].startswith("48 of 100 slots moved, about ")
+    assert lines[0] == "0 of 100 slots migrated"
+    assert lines[-1].startswith("48 of 100 slots migrated, about ")
     moves.see(EMPTY, moving=False)
     assert moves.line() == ""
 
@@ -120,10 +120,10 @@ def test_waiting_for_a_shard_that_joins_is_no_measure_of_the_pace(clock: list[fl
     clock[0] += 60
     assert not moves.wants_weight
     moves.begin()
-    assert moves.line() == "0 of 100 slots moved"
+    assert moves.line() == "0 of 100 slots migrated"
     clock[0] += 1
     moves.see(SlotSet.span(50, 99), moving=True)
-    assert moves.line() == "50 of 100 slots moved, about 1 s left"
+    assert moves.line() == "50 of 100 slots migrated, about 1 s left"
 
 
 def test_what_slots_hold_is_asked_once_and_only_where_it_takes_its_time(clock: list[float]) -> None:
@@ -134,7 +134,7 @@ def test_what_slots_hold_is_asked_once_and_only_where_it_takes_its_time(clock: l
     assert moves.wants_weight
     moves.weight = Weight(unknown=ALL)
     assert not moves.wants_weight, "nobody told: it goes on without"
-    assert moves.line() == "0 of 100 slots moved"
+    assert moves.line() == "0 of 100 slots migrated"
 
 
 def test_slots_that_are_seen_again_are_counted_once_and_others_begin_anew(clock: list[float]) -> None:
@@ -143,10 +143,10 @@ def test_slots_that_are_seen_again_are_counted_once_and_others_begin_anew(clock:
     moves.see(EMPTY, moving=False)
     moves.see(SlotSet.span(90, 99), moving=True)
     clock[0] += 1
-    assert moves.line().startswith("90 of 100 slots moved")
+    assert moves.line().startswith("90 of 100 slots migrated")
     moves.see(EMPTY, moving=False)
     moves.see(SlotSet.span(200, 209), moving=True)
-    assert moves.line() == "0 of 10 slots moved"
+    assert moves.line() == "0 of 10 slots migrated"
 
 
 # --- who gives what --------------------------------------------------------------------------------------------------

@@ -70,16 +70,16 @@ def test_takes_the_lowest(slots: SlotSet, count: int) -> None:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("a", "'a' isn't a slot or a range of slots"),
-        ("1-", "'1-' isn't"),
-        ("-1", "'-1' isn't"),
-        ("1--2", "'1--2' isn't"),
-        ("1,,2", "'' isn't"),
-        ("\u0661", "isn't a slot"),
-        ("16384", "'16384' goes beyond the last slot, 16383"),
-        ("0-99999999999999999999", "goes beyond"),
+        ("a", "'a' is not a slot or a range of slots"),
+        ("1-", "'1-' is not"),
+        ("-1", "'-1' is not"),
+        ("1--2", "'1--2' is not"),
+        ("1,,2", "'' is not"),
+        ("\u0661", "is not a slot"),
+        ("16384", "'16384' exceeds the last slot, 16383"),
+        ("0-99999999999999999999", "exceeds"),
         ("5-4", "'5-4' ends before it starts"),
-        ("0-10,10", "'10' names slots that were named before it"),
+        ("0-10,10", "'10' repeats slots that are already listed"),
     ],
 )
 def test_says_what_is_wrong_with_a_text(text: str, message: str) -> None:
@@ -96,11 +96,11 @@ def test_reads_spaces_single_slots_and_nothing() -> None:
 @pytest.mark.parametrize(
     ("declared", "message"),
     [
-        ({0: "0-16383", 2: ""}, "numbered from 0 without a gap, got 0, 2"),
-        ({0: "0-9000", 1: "9000-16383"}, "shard 1 names slots that another shard has: 9000"),
-        ({0: "0-9000", 1: "9002-16383"}, "no shard has the slots 9001"),
-        ({0: "0-16383x"}, "shard 0: '0-16383x' isn't a slot"),
-        ({}, "no shard has the slots 0-16383"),
+        ({0: "0-16383", 2: ""}, "numbered consecutively from 0, got 0, 2"),
+        ({0: "0-9000", 1: "9000-16383"}, "shard 1 overlaps another shard in slots 9000"),
+        ({0: "0-9000", 1: "9002-16383"}, "slots 9001 are not assigned"),
+        ({0: "0-16383x"}, "shard 0: '0-16383x' is not a slot"),
+        ({}, "slots 0-16383 are not assigned"),
     ],
 )
 def test_says_what_is_wrong_with_a_layout(declared: dict[int, str], message: str) -> None:

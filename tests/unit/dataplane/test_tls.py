@@ -56,7 +56,7 @@ def test_a_list_of_names_may_lack_some(authority: Authority) -> None:
 def test_words_beside_certificates_may_be_in_any_language(authority: Authority) -> None:
     good = authority.secret("a")
     assert judge(certificates(good, **{"ca.crt": f"# Autorité interne\n{good['ca.crt']}"})) == CertificateCheck()
-    assert judge(certificates(good, **{"ca.crt": " "})).problem == "it isn't readable"
+    assert judge(certificates(good, **{"ca.crt": " "})).problem == "the PEM data cannot be parsed"
 
 
 def test_what_is_wrong_with_others_is_said(authority: Authority, tmp_path: Path) -> None:
@@ -65,9 +65,9 @@ def test_what_is_wrong_with_others_is_said(authority: Authority, tmp_path: Path)
         "certificate has expired": certificates(authority.secret("a", hours=-0.5)),
         "certificate purpose": certificates(authority.secret("a", server_only=True)),
         "unable to get local issuer": certificates(good, **{"ca.crt": another["ca.crt"]}),
-        "the key is another one's": certificates(good, **{"tls.key": another["tls.key"]}),
-        "it isn't readable": certificates(good, **{"tls.crt": "hello"}),
+        "the private key does not match the certificate": certificates(good, **{"tls.key": another["tls.key"]}),
+        "the PEM data cannot be parsed": certificates(good, **{"tls.crt": "hello"}),
     }
     for why, wrong in told.items():
         assert re.search(why, judge(wrong).problem), why
-    assert judge(certificates(good, **{"ca.crt": "hello"})).problem == "it isn't readable"
+    assert judge(certificates(good, **{"ca.crt": "hello"})).problem == "the PEM data cannot be parsed"

@@ -108,7 +108,7 @@ POD_ID = "39e3b00d" * 8
 #: As a kubelet with containerd begins whatever it says.
 FORWARDING = f"error forwarding port 6379 to pod {POD_ID}, uid : "
 IN_NAMESPACE = 'failed to execute portforward in network namespace "/var/run/netns/cni-9a50e3a4-5ae8-9c80": '
-NOT_RUNNING = "the server isn't running, or doesn't listen at its port yet"
+NOT_RUNNING = "connection refused: the server is not running or not listening yet"
 
 
 DIALLED = "IPv4: dial tcp4 127.0.0.1:6379: connect: connection refused IPv6 dial tcp6: address localhost: no suitable"

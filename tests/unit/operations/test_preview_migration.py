@@ -42,12 +42,10 @@ def test_a_scale_in_is_told_with_what_the_leaving_shard_holds() -> None:
 def test_what_cannot_be_asked_is_told_as_unknown() -> None:
     before, after = props(*THREE), props(*FOUR)
     assert told_moves(before, after) == f"{OUT}; what they hold can't be asked now"
-    assert told_moves(before, after, Weight(unknown=FOUR[3])) == (
-        f"{OUT}; what they hold isn't known: their owners don't answer"
-    )
+    assert told_moves(before, after, Weight(unknown=FOUR[3])) == (f"{OUT}; size unknown: their owners are unreachable")
     silent = THREE[1] & FOUR[3]
     assert told_moves(before, after, held(FOUR[3] - silent, unknown=silent)) == (
-        f"{OUT}; 2731 of them hold 5,462 keys, about 273 MB; the owners of the other 1365 don't answer"
+        f"{OUT}; 2731 of them hold 5,462 keys, about 273 MB; the owners of the other 1365 are unreachable"
     )
 
 

@@ -239,6 +239,6 @@ def test_a_role_that_is_named_moves_there_and_the_others_are_spread_around_it() 
 
 def test_no_role_is_spread_to_who_would_refuse_writes() -> None:
     view = formed(SPEC).view()
-    full = change(view, Member(1, 1), disk_trouble="the append-only file couldn't be written to")
+    full = change(view, Member(1, 1), disk_trouble="the last AOF write failed")
     assert with_spread_primaries(SPEC, view, at(ON_A), prefer_zero=False).primaries[1] == 1
     assert with_spread_primaries(SPEC, full, at(ON_A), prefer_zero=False).primaries[1] == 0

@@ -51,7 +51,7 @@ def test_an_instance_is_named_once(account: ProgressReporter) -> None:
 
 
 def test_one_whose_slots_can_t_move_has_failed(account: ProgressReporter) -> None:
-    account.end_badly(Blocked("the slots don't fit", remedy="Declare more memory."), Phase.REBALANCING, [])
+    account.end_badly(Blocked("the slots do not fit", remedy="Declare more memory."), Phase.REBALANCING, [])
     assert account.status.phase == "Failed", "nothing goes on by itself"
 
 

@@ -70,17 +70,15 @@ def test_the_role_goes_to_who_is_to_have_it_in_the_end() -> None:
 
 
 def test_the_role_does_not_go_to_who_would_refuse_writes() -> None:
-    view = change(formed().view(), B, disk_trouble="the append-only file couldn't be written to")
+    view = change(formed().view(), B, disk_trouble="the last AOF write failed")
     assert decide(view, pods(A)) == SwitchPrimaries({0: C.ordinal})
-    both = change(view, C, disk_trouble="the last snapshot couldn't be written")
+    both = change(view, C, disk_trouble="the last RDB save failed")
     assert isinstance(decide(both, pods(A)), Await)
-    assert decide(change(both, A, disk_trouble="the last snapshot couldn't be written"), pods(A)) == SwitchPrimaries(
-        {0: B.ordinal}
-    )
+    assert decide(change(both, A, disk_trouble="the last RDB save failed"), pods(A)) == SwitchPrimaries({0: B.ordinal})
 
 
 def test_whose_disk_keeps_a_role_from_moving_where_it_is_wished_for() -> None:
-    full = "the append-only file couldn't be written to"
+    full = "the last AOF write failed"
     view = change(formed().view(), B, disk_trouble=full)
     assert disk_in_the_way(view, A, B) == full
     assert disk_in_the_way(view, A, C) == ""

@@ -178,22 +178,22 @@ BAD: dict[str, Bad] = {
     ),
     "slots that are none": _bad(
         {"slots": {**THIRDS, "1": "a-b"}},
-        """.slots.1 = "a-b": 'a-b' isn't a slot or a range of slots. Write "0-5460,7000".""",
+        """.slots.1 = "a-b": 'a-b' is not a slot or a range of slots. Write "0-5460,7000".""",
     ),
     "slots beyond the last": _bad(
         {"slots": {**THIRDS, "2": "10923-16384"}},
-        """.slots.2 = "10923-16384": '10923-16384' goes beyond the last slot, 16383""",
+        """.slots.2 = "10923-16384": '10923-16384' exceeds the last slot, 16383""",
     ),
     "slots backwards": _bad(
         {"slots": {**THIRDS, "0": "5460-0"}}, """.slots.0 = "5460-0": '5460-0' ends before it starts"""
     ),
     "a gap": _bad(
         {"slots": {**THIRDS, "1": "5461-10000"}},
-        ".slots = {…}: every slot from 0 to 16383 is named once: no shard has the slots 10001-10922",
+        ".slots = {…}: every slot from 0 to 16383 is named once: slots 10001-10922 are not assigned",
     ),
     "an overlap": _bad(
         {"slots": {**THIRDS, "1": "5460-10922"}},
-        ".slots = {…}: every slot from 0 to 16383 is named once: shard 1 names slots that another shard has: 5460",
+        ".slots = {…}: every slot from 0 to 16383 is named once: shard 1 overlaps another shard in slots 5460",
     ),
     "a shard without slots": _bad(
         {"slots": {"0": "0-5460", "2": "5461-16383"}}, ".slots = {…}: says nothing of shard 1"

@@ -93,7 +93,7 @@ def apply_all(
     for step in todo:
         missing = next((m for m in _involved_members(step) if m not in endpoints), None)
         if missing is not None:
-            failed[step] = errors.ConnectFailed(f"{missing} has no Pod with an address", where=step.describe())
+            failed[step] = errors.ConnectFailed(f"{missing} has no Pod with an IP address", where=step.describe())
         elif isinstance(step, steps.MigrateSlots | steps.MoveKeys):
             moves.append(step)
         else:
@@ -159,7 +159,7 @@ def _commands(step: Action, endpoints: Mapping[Member, Endpoint]) -> list[Comman
         case steps.Leave() | steps.ResetNode() | steps.LeaveForeignCluster():
             return [("CLUSTER", "RESET", "HARD")]
         case steps.MigrateSlots() | steps.MoveKeys():
-            raise AssertionError("slots are moved between two members, not by commands to one")
+            raise AssertionError("a slot migration involves two members; see `migrate`")
         case steps.SetNodeTimeout(timeout_ms=timeout_ms):
             return [("CONFIG", "SET", "cluster-node-timeout", timeout_ms)]
 
@@ -200,6 +200,6 @@ def _detach_by_reset(session: Session, step: steps.Detach) -> Mapping[Action, er
     """Detach a replica with `CLUSTER RESET SOFT`, the only way before Valkey 9.0. Fails if it is not a replica."""
     nodes_reply = session.ask([parse.WHO])[0]
     if not (isinstance(nodes_reply, bytes) and parse.is_replica(nodes_reply)):
-        return {step: errors.ErrorReply("it isn't a replica any more", where=where(session.endpoint))}
+        return {step: errors.ErrorReply("the node is no longer a replica", where=where(session.endpoint))}
     reply = session.ask([("CLUSTER", "RESET", "SOFT")])[0]
     return {step: reply} if isinstance(reply, errors.ValkeyctlError) else {}

@@ -133,10 +133,10 @@ def refusal(found: Sequence[Crowded]) -> Blocked | None:
     if not full:
         return None
     return Blocked(
-        f"the slots don't fit into the memory of the shards that are to have them: {_describe(full)}, and "
-        f"`{full[0].policy}` refuses writes then",
-        "Declare more memory (`resources.limits.memory`, or `config.maxmemory`), more shards, or the shards and slots "
-        "as they were.",
+        f"the slots do not fit into the memory of their target shards: {_describe(full)}, and "
+        f"`{full[0].policy}` would reject writes",
+        "Increase `resources.limits.memory` or `config.maxmemory`, add shards, or revert the change to `shards` or "
+        "the slot layout.",
         tuple(Member(entry.shard, 0) for entry in full),
     )
 
@@ -147,8 +147,8 @@ def warning(found: Sequence[Crowded]) -> str:
         return ""
     policy, over = found[0].policy, sum(entry.needs - entry.limit for entry in found)
     if found[0].stays < found[0].needs:
-        return f"keys will be evicted, {amount(over)} of them, by `{policy}`: {_describe(found)}"
-    return f"shards will be full, and `{policy}` refuses writes then: {_describe(found)}"
+        return f"`{policy}` will evict {amount(over)} of keys: {_describe(found)}"
+    return f"shards will be full, and `{policy}` will reject writes: {_describe(found)}"
 
 
 def _describe(found: Sequence[Crowded]) -> str:
@@ -242,7 +242,7 @@ class CapacityCheck:
             live = {LIMIT: str(memory.limit), POLICY: memory.policy} if memory is not None else {}
             for name, value in live.items():
                 if shard.primary is not None and self.settings.get(name, value) != value:
-                    return Wait(shard.primary.member, f"it has the declared {name}, before slots move")
+                    return Wait(shard.primary.member, f"it has the desired {name}, before slots migrate")
         return None
 
 

@@ -147,9 +147,11 @@ def _members_present(k: ClusterState) -> Condition:
 
 def _members_known(k: ClusterState) -> Condition:
     nodes = list(k.nodes.values())
-    unknown = [f"{a.member} doesn't know {b.member}" for a in nodes for b in nodes if a is not b and not knows(a, b)]
+    unknown = [
+        f"{a.member} is not connected to {b.member}" for a in nodes for b in nodes if a is not b and not knows(a, b)
+    ]
     stale = [
-        f"{', '.join(map(str, sorted(g.told_by)))} {'remembers' if len(g.told_by) == 1 else 'remember'} {g}"
+        f"{', '.join(map(str, sorted(g.told_by)))} still {'lists' if len(g.told_by) == 1 else 'list'} {g}"
         for g in k.ghosts
         # A node that may return is not a stale entry.
         if g.kind is not Kind.AWAY
@@ -172,7 +174,7 @@ def _slots_covered(k: ClusterState, shards: Sequence[Shard]) -> Condition:
         return Condition("SlotsCovered", status, reason, few(messages))
     primaries = [shard.primary for shard in shards if shard.primary is not None]
     disagreements = [
-        f"{node.member} sees the slots of {primary.member} otherwise"
+        f"{node.member} disagrees about the slots of {primary.member}"
         for node in k.nodes.values()
         for primary in primaries
         if not agrees(k, node, primary)
@@ -206,7 +208,7 @@ def _replicas_in_sync(k: ClusterState, shards: Sequence[Shard]) -> Condition:
 
 
 def _serving(k: ClusterState) -> Condition:
-    failing = [f"{node.member} calls the cluster's state failed" for node in k.nodes.values() if not node.state_ok]
+    failing = [f"{node.member} reports cluster_state:fail" for node in k.nodes.values() if not node.state_ok]
     if failing:
         return Condition("Serving", Status.FALSE, "ClusterDown", few(failing))
     return _unless_missing(k, "Serving", "ClusterOk")
@@ -217,7 +219,7 @@ def _unless_missing(k: ClusterState, kind: str, reason: str) -> Condition:
     if not k.awaited:
         return Condition(kind, Status.TRUE, reason)
     names = ", ".join(str(member) for member in k.awaited)
-    return Condition(kind, Status.UNKNOWN, "MembersMissing", f"not known of {names}")
+    return Condition(kind, Status.UNKNOWN, "MembersMissing", f"unknown for {names}")
 
 
 def _member(k: ClusterState, shards: Sequence[Shard], member: Member) -> MemberReport:

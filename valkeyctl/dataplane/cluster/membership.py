@@ -43,7 +43,7 @@ def introduce_members(k: ClusterState, shards: Sequence[Shard], found: Gathered[
             names = ", ".join(str(other.member) for other in unknown[:3])
             more = f" and {len(unknown) - 3} more" if len(unknown) > 3 else ""
             # While a conflict postpones the MEET, waiting cannot help.
-            (found.symptom if k.disputes else found.wait)(node.member, f"it knows {names}{more}")
+            (found.symptom if k.disputes else found.wait)(node.member, f"it is connected to {names}{more}")
         # The server reconnects by itself if it has the right address.
         to_meet = [
             other
@@ -71,7 +71,7 @@ def remind_of_slots(k: ClusterState, shards: Sequence[Shard], found: Gathered[Ac
             if agrees(k, node, primary):
                 continue
             agreed = False
-            found.symptom(node.member, f"it agrees on the slots of {primary.member}")
+            found.symptom(node.member, f"it agrees about the slots of {primary.member}")
             if (
                 node is not primary
                 and primary.slots
@@ -166,16 +166,16 @@ def release_members(k: ClusterState, shards: Sequence[Shard], found: Gathered[Ac
         aware = [other for other in k.nodes.values() if node.node_id in other.peers]
         if node.role is Role.PRIMARY and node.keys:
             found.refuse(
-                f"{node.member} is leaving and owns no slots, and holds {node.keys} keys",
-                f"See whether they are wanted; if not, empty it (FLUSHALL on {node.endpoint.pod}).",
+                f"{node.member} is being removed and owns no slots, but still holds {node.keys} keys",
+                f"Back up the keys if you need them, and then run FLUSHALL on {node.endpoint.pod}.",
                 node.member,
             )
         elif election_due:
-            found.symptom(node.member, "it leaves when an election is over")
+            found.symptom(node.member, "the election ends, so that it can leave")
         elif any(expects(other, node) or expects(node, other) for other in k.nodes.values()):
-            found.wait(node.member, "nobody is being introduced to it any more")
+            found.wait(node.member, "its CLUSTER MEET handshakes finish")
         elif any(other.primary_id == node.node_id or _sees_as_owner(other, node) for other in aware):
-            found.wait(node.member, "nobody believes any more that it owns something")
+            found.wait(node.member, "no node lists it as a slot owner or as its primary")
         elif aware or node.peers:
             found.do(Leave(node.member))
 
@@ -198,17 +198,17 @@ def _forget_drained(k: ClusterState, ghost: StaleNode, found: Gathered[Action], 
         # The limit also applies to a loading node: its data is no longer needed, and loading may take an hour or fail
         # repeatedly.
         if ghost.member is not None and k.view.missing[ghost.member].for_s < PATIENCE_S:
-            found.wait(reporters[0], f"{ghost}, which leaves, answers, or the others miss it too")
+            found.wait(reporters[0], f"the leaving member {ghost} responds or is marked as failed")
         return
     for member in reporters:
         if election_due:
-            found.symptom(member, f"it forgets {ghost} when an election is over")
+            found.symptom(member, f"the election ends, so that it can forget {ghost}")
         elif ghost.told_by[member].slots:
-            found.wait(member, f"it hears that {ghost} owns nothing any more")
+            found.wait(member, f"it learns that {ghost} no longer owns slots")
         elif k.view.nodes[member].primary_id == ghost.node_id:
-            found.symptom(member, f"it replicates another node than {ghost}")
+            found.symptom(member, f"it stops replicating {ghost}")
         elif has_open_slots(k.view.nodes[member], ghost):
-            found.wait(member, f"{ghost} answers: slots are open between the two, and it may hold keys of them")
+            found.wait(member, f"{ghost} responds: slots are open between the two, and it may hold their keys")
         else:
             found.do(Forget(member, ghost.node_id, str(ghost.member), ghost.member))
 
@@ -241,7 +241,7 @@ def forget_the_gone(k: ClusterState, shards: Sequence[Shard], found: Gathered[Ac
     for stale in k.ghosts:
         if stale.kind is Kind.UNDECLARED and stale.node_id not in k.lost and _is_removed_replica(k, stale):
             # Its peers detect within the node timeout that its Pod is gone. It is forgotten then.
-            found.wait(min(stale.told_by), f"{stale}, which isn't declared any more, has gone")
+            found.wait(min(stale.told_by), f"{stale}, which is no longer in the spec, is marked as failed")
             continue
         if stale.kind is not Kind.GONE or (stale.node_id in k.lost and stale.node_id not in given_up):
             continue
@@ -253,7 +253,7 @@ def forget_the_gone(k: ClusterState, shards: Sequence[Shard], found: Gathered[Ac
             if election_due:
                 found.symptom(member, f"it forgets {stale}")
             elif k.nodes[member].primary_id == stale.node_id:
-                found.symptom(member, f"it replicates another node than {stale}")
+                found.symptom(member, f"it stops replicating {stale}")
             else:
                 name = str(stale.member or stale.host or stale.address or "a node")
                 found.do(Forget(member, stale.node_id, name, stale.member))
@@ -271,18 +271,18 @@ def _is_removed_replica(k: ClusterState, ghost: StaleNode) -> bool:
 # forget each other. Instead, our empty members leave the foreign cluster, and members with data stay (ADR 0009).
 
 PART = (
-    "Nobody can tell whose slots count. First keep the two sides from each other's cluster bus (a NetworkPolicy, a "
-    "firewall), then run CLUSTER FORGET on every node of each side for every node of the other. Not before: while they "
-    "are in touch, each FORGET spreads to all, and takes both clusters apart. Or give one side up: FLUSHALL and "
-    "CLUSTER RESET HARD on each of its nodes."
+    "Separate the two clusters manually, because slot ownership is ambiguous. First block the cluster bus between "
+    "them with a NetworkPolicy or a firewall. Only then run CLUSTER FORGET on every node of each side for every node "
+    "of the other; while they are connected, each FORGET spreads and breaks up both clusters. Or discard one side: "
+    "run FLUSHALL and CLUSTER RESET HARD on each of its nodes."
 )
 RESET_IT = (
-    "It owns nothing: run CLUSTER RESET HARD on it, or stop it; the others forget it then. CLUSTER FORGET doesn't help "
-    "while it lives: it introduces itself again."
+    "Run CLUSTER RESET HARD on that node or stop it; it owns no slots, and the members then forget it. CLUSTER FORGET "
+    "has no effect while it runs, because it rejoins."
 )
 MAY_BE_THERE = (
-    "This instance was Ready before, and none of its members that answer owns slots: what it had may be there. If that "
-    "isn't wanted, set `allowDataLoss: true` for the instance: then they leave that cluster, and begin anew, empty."
+    "Check whether that cluster holds this instance's data: the instance was Ready before, and no reachable member "
+    "owns slots. To leave that cluster and start empty, set `allowDataLoss: true` for the instance."
 )
 
 
@@ -303,7 +303,7 @@ def keep_to_ours(k: ClusterState, found: Gathered[Action]) -> bool:
     for member in sorted(leaving):
         if any(peer.handshake and peer.linked for peer in k.view.nodes[member].peers.values()):
             # A handshake in progress would reconnect the node after the reset.
-            found.wait(member, "nobody is being introduced to it any more")
+            found.wait(member, "its CLUSTER MEET handshakes finish")
         else:
             found.do(LeaveForeignCluster(member))
     entangled = any(_may_hold_data(k, stale) for stale in k.strangers)
@@ -313,9 +313,9 @@ def keep_to_ours(k: ClusterState, found: Gathered[Action]) -> bool:
         _refuse_foreign(stale, sorted(stale.told_by.keys() - leaving), remedy, passes_in_s, found)
     for stale in k.ghosts:
         if stale.kind is Kind.SILENT:
-            found.wait(min(stale.told_by), f"{stale}, which owns slots {stale.claims}, answers or is missed by all")
+            found.wait(min(stale.told_by), f"{stale}, which owns slots {stale.claims}, responds or is marked as failed")
         elif stale.kind is Kind.UNNAMED:
-            found.wait(min(stale.told_by), f"it hears the name of {stale}, or misses it")
+            found.wait(min(stale.told_by), f"it learns the host name of {stale} or marks it as failed")
     silent = any(stale.kind is Kind.SILENT for stale in k.ghosts)
     return not (leaving or entangled or silent)
 
@@ -326,8 +326,8 @@ def _refuse_duplicate_ids(k: ClusterState, found: Gathered[Action]) -> bool:
     for member in duplicates:
         other = k.view.member_of_id[k.nodes[member].node_id]
         found.refuse(
-            f"{member} and {other} are one node to the cluster: they have the same node id",
-            "One of their volumes is a copy of the other's; remove nodes.conf from the copy.",
+            f"{member} and {other} have the same node ID",
+            "Remove nodes.conf from the volume that is a copy of the other.",
             member,
             other,
         )
@@ -340,8 +340,8 @@ def _refuse_foreign(
     if tellers:
         owns = f", which owns slots {ghost.claims}" if ghost.claims else ""
         reason = (
-            f"{', '.join(map(str, tellers))} {'is' if len(tellers) == 1 else 'are'} in one cluster with {ghost}{owns}; "
-            "that node belongs to somebody else"
+            f"{', '.join(map(str, tellers))} {'is' if len(tellers) == 1 else 'are'} in the same cluster as "
+            f"{ghost}{owns}; that node does not belong to this instance"
         )
         found.problems.append(Blocked(reason, remedy, tuple(tellers), passes_in_s))
 

@@ -57,10 +57,10 @@ def refuse_large(session: Session, slots: Iterable[int]) -> None:
     needed = {"cluster-node-timeout": size * 1000 // BYTES_PER_S, "proto-max-bulk-len": size}
     settings = " and ".join(f"`{name}: {value}`" for name, value in needed.items() if value > config[name])
     raise errors.ErrorReply(
-        f"slot {slot} has a key of about {size // 1_000_000} MB. Before Valkey 9 it can only be sent as a whole, and "
-        "its servers answer nobody meanwhile: the others would take them for dead",
+        f"slot {slot} has a key of about {size // 1_000_000} MB, which is too large to migrate",
+        cause="before Valkey 9, MIGRATE blocks both nodes until the whole key is sent, which would trigger a failover",
         where=where(session.endpoint),
-        remedy=f"Upgrade to 9.x first, split that key, or declare {settings} under `config` for this `pulumi up`.",
+        remedy=f"Upgrade to 9.x first, split that key, or set {settings} under `config` for this `pulumi up`.",
     )
 
 
@@ -199,9 +199,9 @@ class _Work:
             occupied = [slot for slot, count in zip(move.slots - move.begun, slot_counts, strict=True) if count]
             if occupied:
                 self.failed[move] = errors.ErrorReply(
-                    f"it holds keys of {len(occupied)} slots that it doesn't own, the first of them {occupied[0]}",
+                    f"the target holds keys of {len(occupied)} slots that it does not own, starting at {occupied[0]}",
                     where=where(self.endpoints[move.to]),
-                    remedy="See whether they are wanted; if not, delete them (CLUSTER GETKEYSINSLOT, DEL).",
+                    remedy="Back up the keys if you need them, and then delete them (CLUSTER GETKEYSINSLOT, DEL).",
                 )
         self._set_slots(
             self._group_by(moves, lambda move: move.to),
@@ -440,7 +440,7 @@ def weigh(links: ConnectionPool, given: Mapping[Member, SlotSet], endpoints: Map
         try:
             return parse.numbers(counts), parse.bytes_per_key(result)
         except (ValueError, LookupError) as e:
-            raise errors.NotUnderstood("what its slots hold can't be read", where=where(session.endpoint)) from e
+            raise errors.NotUnderstood("cannot parse the key counts", where=where(session.endpoint)) from e
 
     sources = {member: endpoints[member] for member in given if member in endpoints}
     for member, result in links.each(sources, talk).items():

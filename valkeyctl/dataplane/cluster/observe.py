@@ -79,7 +79,7 @@ def _ask(session: Session, *, with_timeout: bool) -> Outcome:
         return replace(still_loading(session.endpoint), node_id=e.node_id)
     except (ValueError, LookupError) as e:
         raise errors.NotUnderstood(
-            "what answers there doesn't speak like a server of a cluster", where=where(session.endpoint)
+            "the reply is not that of a Valkey cluster node", where=where(session.endpoint)
         ) from e
 
 
@@ -90,7 +90,7 @@ def _refuse_another(endpoint: Endpoint, host: str) -> None:
     """
     other = member_of_host(endpoint.instance, host)
     if other not in (None, endpoint.member):
-        raise errors.ConnectFailed(f"{other} answers there now", where=where(endpoint))
+        raise errors.ConnectFailed(f"this address now belongs to {other}", where=where(endpoint))
 
 
 def _with_open_slot_keys(links: ConnectionPool, view: View) -> View:

@@ -42,7 +42,7 @@ def close_open_slots(k: ClusterState, shards: Sequence[Shard], found: Gathered[A
             None,
         )
         if candidate is not None:
-            found.symptom(candidate.member, f"it takes over from its primary: it has keys of slot {slot}")
+            found.symptom(candidate.member, f"it is promoted: it has keys of slot {slot}")
             continue
         pair = _resolve_slot(k, shards, slot, openers[slot], found)
         if pair is not None:
@@ -52,12 +52,12 @@ def close_open_slots(k: ClusterState, shards: Sequence[Shard], found: Gathered[A
         source, target = k.nodes[owner], k.nodes[pair]
         batch = _to_finish_first(k, source, target, SlotSet.of(slots))
         if not batch:
-            found.symptom(owner, f"{pair} gives slots back, and has room for the rest of {counted(SlotSet.of(slots))}")
+            found.symptom(owner, f"{pair} has freed memory for the remaining keys of {counted(SlotSet.of(slots))}")
             continue
         if not all_is_heard(k, source, target, batch, found):
             continue
         if not knows_its_slots(k, target) or not roles.allow(source, target, len(finish)):
-            found.symptom(owner, f"it has its turn to finish {counted(batch)}, which are open")
+            found.symptom(owner, f"it can finish migrating the open {counted(batch)}")
             continue
         pipeline = k.spec.migration.pipeline
         found.do(MoveKeys(owner, source.node_id, pair, target.node_id, batch, begun=batch, pipeline=pipeline))
@@ -123,10 +123,10 @@ def one_database_only(ends: Iterable[NodeView]) -> Blocked | None:
     if not holders:
         return None
     return Blocked(
-        f"{', '.join(map(str, holders))} {'holds' if len(holders) == 1 else 'hold'} keys in other databases than 0, "
-        "which can't be moved key by key: they would be lost",
-        "Have the servers move the slots (Valkey 9.0, `migration: {method: auto}`, no slot left open by hand), or "
-        "empty these databases (SELECT, FLUSHDB).",
+        f"{', '.join(map(str, holders))} {'holds' if len(holders) == 1 else 'hold'} keys outside database 0, "
+        "which a key-by-key migration would lose",
+        "Use atomic migration (Valkey 9.0 or later, `migration: {method: auto}`, no manually opened slots), or "
+        "empty those databases (SELECT, FLUSHDB).",
         holders,
     )
 
@@ -154,7 +154,7 @@ def _resolve_slot(
     away = [k.ghost_of_id[i] for i in sorted(others) if i in k.ghost_of_id and k.may_be_back(k.ghost_of_id[i])]
     first = min(node.member for node in openers)
     if owner is None or away:
-        found.wait(first, f"{away[0] if away else 'an owner'} answers: slot {slot} is open")
+        found.wait(first, f"{away[0] if away else 'an owner'} responds: slot {slot} is open")
         return None
     strays = [
         node
@@ -177,8 +177,8 @@ def _resolve_slot(
     if strays:
         names = ", ".join(str(node.member) for node in strays)
         found.refuse(
-            f"slot {slot} is half moved: {owner.member} owns it and {names} holds keys of it",
-            "See whether these keys are wanted; if not, delete them there (CLUSTER GETKEYSINSLOT, DEL).",
+            f"slot {slot} is partially migrated: {owner.member} owns it, but {names} holds some of its keys",
+            "Back up those keys if you need them, and then delete them there (CLUSTER GETKEYSINSLOT, DEL).",
             owner.member,
             *(node.member for node in strays),
         )
@@ -187,7 +187,7 @@ def _resolve_slot(
     if unaware is not None:
         # The former owner has not learned of the new owner yet. While the slot is open, it redirects writes there; if
         # the slot were closed, it would accept them and lose them.
-        found.symptom(unaware.member, f"it hears that {owner.member} owns slot {slot}")
+        found.symptom(unaware.member, f"it learns that {owner.member} owns slot {slot}")
         return None
     closers = {_where_to_close(k.view.member_of_id, node) for node in openers}
     if slot in owner.migrating:

@@ -109,7 +109,7 @@ def jobs(reply: object) -> tuple[Job, ...]:
     KeyError or IndexError for a malformed reply.
     """
     if not isinstance(reply, list):
-        raise ValueError("an answer of another kind")  # noqa: TRY004  (malformed input, not a type error)
+        raise ValueError("unexpected reply type")  # noqa: TRY004  (malformed input, not a type error)
     result: list[Job] = []
     for entry in cast("list[list[bytes | int]]", reply):
         texts = [part.decode(errors="replace") if isinstance(part, bytes) else str(part) for part in entry]
@@ -135,7 +135,7 @@ def numbers(replies: Sequence[object]) -> list[int]:
     """Return integer replies, such as those to `count_keys`. Raises ValueError for any other reply."""
     result = [reply for reply in replies if isinstance(reply, int)]
     if len(result) != len(replies):
-        raise ValueError("an answer of another kind")
+        raise ValueError("unexpected reply type")
     return result
 
 
@@ -226,10 +226,10 @@ def _nodes(text: str) -> _Nodes:
                 arrow = "->-" if "->-" in part else "-<-"
                 slot, _, other = part.strip("[]").partition(arrow)
                 if len(other) != len(node_id):
-                    raise ValueError("an open slot names the node at its other end")
+                    raise ValueError("an open slot has no valid node ID")
                 (migrating if arrow == "->-" else importing)[int(slot)] = other
     if myself is None:
-        raise ValueError("the server doesn't name itself among its nodes")
+        raise ValueError("CLUSTER NODES has no `myself` entry")
     return _Nodes(myself, peers, migrating, importing)
 
 
@@ -242,13 +242,13 @@ _TLS_PORT = "tls-port="
 def _peer(told: tuple[str, str, str, str, str, str, str]) -> Peer:
     node_id, address, flags, primary, epoch, link, slots = told
     if len(node_id) != 40:
-        raise ValueError("a node id has 40 characters")
+        raise ValueError("a node ID must have 40 characters")
     socket_address, *names = address.split(",")
     ip_and_port, _, bus = socket_address.partition("@")
     ip, _, port = ip_and_port.rpartition(":")
     flag_set = set(flags.split(","))
     if not flag_set & {"master", "slave", "handshake", "noflags"}:
-        raise ValueError("a node has a role")
+        raise ValueError("a node has no role flag")
     return Peer(
         node_id=node_id,
         role=Role.REPLICA if "slave" in flag_set else Role.PRIMARY,

@@ -122,9 +122,9 @@ def plan_pause(spec: Spec, view: View, *, members: Collection[Member], exactly: 
     for member in sorted(members):
         owner = owners.get(member.shard)
         if member.shard in silent:
-            builder.wait(Member(member.shard, 0), f"shard {member.shard} has one primary that answers")
+            builder.wait(Member(member.shard, 0), f"shard {member.shard} has exactly one reachable primary")
         elif owner and member != owner.member and not _is_caught_up(view.nodes.get(member), owner, exactly=exactly):
-            builder.wait(member, f"it has all that {owner.member}, its primary, has")
+            builder.wait(member, f"it has caught up with its primary {owner.member}")
     waits = tuple(dict.fromkeys(builder.waits))
     return Round((), waits) if waits else Done()
 

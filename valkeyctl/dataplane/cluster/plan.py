@@ -26,7 +26,7 @@ from valkeyctl.dataplane.view import Absent, Role, View, Why
 # ----------------------------------------------------------------------------------------------------------------------
 # Rules that only wait: all members must respond, serve, and keep knowing each other.
 
-KNOWN_FOR_GOOD = "all go on knowing it, which takes a minute after a CLUSTER FORGET"
+KNOWN_FOR_GOOD = "all nodes keep it in CLUSTER NODES, which takes up to a minute after a CLUSTER FORGET"
 NEEDS_A_PERSON = frozenset({Why.AUTH_FAILED, Why.RIGHT_MISSING})
 
 
@@ -34,11 +34,11 @@ def await_members(k: ClusterState, found: Gathered[Action]) -> None:
     """Wait for missing members and Pods that are being replaced. AUTH and ACL failures block the plan instead."""
     for member, outcome in k.awaited.items():
         if isinstance(outcome, Absent):
-            found.wait(member, "it has a running Pod", WaitReason.POD_MISSING)
+            found.wait(member, "its Pod is running", WaitReason.POD_MISSING)
         elif outcome.why in NEEDS_A_PERSON:
             found.refuse(outcome.detail, "", member)
         else:
-            found.wait(member, f"it answers ({outcome.detail})")
+            found.wait(member, f"it responds ({outcome.detail})")
     for node in k.nodes.values():
         if node.endpoint.leaving:
             found.wait(node.member, IS_REPLACED)
@@ -52,7 +52,7 @@ def await_service(k: ClusterState, found: Gathered[Action]) -> None:
             found.symptom(Member(shard, 0), f"shard {shard} owns slots {missing}")
     for node in k.nodes.values():
         if not node.state_ok:
-            found.symptom(node.member, "it calls the cluster's state ok")
+            found.symptom(node.member, "it reports cluster_state:ok")
         if node.lacked:
             found.symptom(node.member, KNOWN_FOR_GOOD)
 

@@ -37,8 +37,8 @@ def settle_claims(k: ClusterState, shards: Sequence[Shard], found: Gathered[Acti
     for one, other, slots in k.disputes:
         if one.keys and other.keys:
             found.refuse(
-                f"{one.member} and {other.member} don't know each other, both claim slots {slots}, and both hold keys",
-                "Look at both, and empty the one (FLUSHALL) whose keys aren't wanted.",
+                f"{one.member} and {other.member} are not connected, both claim slots {slots}, and both hold keys",
+                "Inspect both nodes, and run FLUSHALL on the one whose keys you do not need.",
                 one.member,
                 other.member,
             )
@@ -85,8 +85,8 @@ def assign_slots(k: ClusterState, shards: Sequence[Shard], found: Gathered[Actio
         if k.must_wait_for:
             names = ", ".join(map(str, k.must_wait_for))
             late = k.spec.formed and all(k.silent_for(member, PATIENCE_S) for member in k.must_wait_for)
-            hint = "; to go on without it, set `allowDataLoss: true`" if late else ""
-            found.wait(shard.primary.member, f"{names} answers: it may own slots {slots}{hint}")
+            hint = "; to continue without it, set `allowDataLoss: true`" if late else ""
+            found.wait(shard.primary.member, f"{names} responds: it may own slots {slots}{hint}")
             continue
         primary = shard.primary
         if primary.member in apart:
@@ -115,11 +115,11 @@ def _refuse_to_form_on_empty_disks(k: ClusterState, found: Gathered[Action]) -> 
     """Block when all PVCs are empty. PVCs outlive Pods, so the user needs to know that something happened to them."""
     if k.view.missing:
         for member in k.view.missing:
-            found.wait(member, "it answers: every other member's disk came back empty")
+            found.wait(member, "it responds: the volumes of all other members are empty")
         return
     found.refuse(
-        "the instance has been Ready before, and every disk came back empty: all its data is gone",
-        "Bring its volumes back, or set `allowDataLoss: true` for the instance: then it is formed anew, empty.",
+        "the instance was Ready before, but all its volumes are empty: its data is gone",
+        "Restore the volumes, or set `allowDataLoss: true` for the instance to recreate it empty.",
     )
 
 
@@ -127,7 +127,7 @@ def _refuse_emptied_shards(k: ClusterState, found: Gathered[Action]) -> None:
     """Block when a shard came back empty and its former owner was removed with `CLUSTER FORGET`."""
     names = " and ".join(f"shard {index}" for index in k.emptied)
     found.refuse(
-        f"slots {k.forgotten} have no owner, and {names} came back without any data: what they held is gone",
+        f"slots {k.forgotten} have no owner, and {names} restarted without data: their keys are gone",
         f"{way_back(k)} {CONSENT}",
         *(member for index in k.emptied for member in k.spec.shard_members(index)),
     )
@@ -232,7 +232,8 @@ def move_slots(k: ClusterState, shards: Sequence[Shard], found: Gathered[Action]
     for node in k.view.nodes.values():
         for job in node.running_jobs:
             found.wait(
-                node.member, f"{counted(job.slots)} are moved to {k.view.member_of_id.get(job.other_id, 'a node')}"
+                node.member,
+                f"{counted(job.slots)} finish migrating to {k.view.member_of_id.get(job.other_id, 'a node')}",
             )
     if not k.spec.may_move:
         _refuse_migration(transfers, found)
@@ -248,7 +249,7 @@ def move_slots(k: ClusterState, shards: Sequence[Shard], found: Gathered[Action]
         if not all_is_heard(k, one.giver, one.taker, one.slots, found):
             continue
         if not roles.allow(one.giver, one.taker, k.spec.migration.max_parallel):
-            found.symptom(one.taker.member, f"{one.giver.member} has its turn to give it {len(one.slots)} slots")
+            found.symptom(one.taker.member, f"{one.giver.member} can start migrating {len(one.slots)} slots to it")
             continue
         step = _migration_step(k, _limit_swap(one, excess) if one.taker.member in excess else one, found)
         if step is not None:
@@ -272,8 +273,8 @@ def _refuse_migration(transfers: Sequence[Transfer], found: Gathered[Action]) ->
     summary = ", ".join(f"{len(t.slots)} from {t.giver.member} to {t.taker.member}" for t in transfers[:4])
     more = f" and {len(transfers) - 4} more" if len(transfers) > 4 else ""
     found.refuse(
-        f"{sum(len(t.slots) for t in transfers)} slots are with another shard than declared: {summary}{more}",
-        "The next `pulumi up` moves them.",
+        f"{sum(len(t.slots) for t in transfers)} slots are not on their desired shard: {summary}{more}",
+        "Run `pulumi up` to migrate them.",
         *dict.fromkeys(t.giver.member for t in transfers),
     )
 
@@ -282,17 +283,17 @@ def _target_not_ready(k: ClusterState, shards: Sequence[Shard], one: Transfer) -
     """Return the condition to wait for before the target primary may receive slots, or None if there is none."""
     target = one.taker
     if not all(knows(node, target) and knows(target, node) for node in k.nodes.values() if node is not target):
-        return Wait(target.member, f"all others know {target.member} before it takes slots")
+        return Wait(target.member, "all nodes are connected to it, before it receives slots")
     if target.is_empty and not target.fresh:
-        return Wait(target.member, "it takes its first slots under an id that nobody can have forgotten")
+        return Wait(target.member, "it has a node ID that cannot be banned, before it receives slots")
     if not knows_its_slots(k, target):
-        return Wait(target.member, f"{target.member} hears which slots it has given away")
+        return Wait(target.member, "it learns the new owners of its former slots")
     if not target.state_ok:
-        return Wait(target.member, "it serves before it takes slots")
+        return Wait(target.member, "it reports cluster_state:ok, before it receives slots")
     shard = next(shard for shard in shards if shard.primary is target)
     synced_replicas = [node for node in shard.nodes if node is not target and in_sync(node, target)]
     if k.spec.replicas and not synced_replicas and not _frees_capacity(k, one):
-        return Wait(target.member, "a replica is in sync with it before it takes slots", WaitReason.REPLICA_SYNC)
+        return Wait(target.member, "it has a replica in sync, before it receives slots", WaitReason.REPLICA_SYNC)
     return None
 
 
@@ -315,9 +316,9 @@ def _migration_step(k: ClusterState, one: Transfer, found: Gathered[Action]) -> 
     method = k.spec.migration.method
     if method == "atomic" and not atomic:
         found.refuse(
-            f"{one.giver.member} and {one.taker.member} can't move slots atomically: that takes Valkey 9.0, and they "
-            f"run {one.giver.version} and {one.taker.version}",
-            "Declare `migration: {method: auto}`, or upgrade first.",
+            f"{one.giver.member} and {one.taker.member} cannot migrate slots atomically: that requires Valkey 9.0, "
+            f"but they run {one.giver.version} and {one.taker.version}",
+            "Set `migration: {method: auto}`, or upgrade first.",
             one.giver.member,
             one.taker.member,
         )
@@ -340,10 +341,10 @@ def _version_conflict(k: ClusterState, one: Transfer) -> Blocked | None:
     if not source.moves_atomically or target.moves_atomically:
         return None
     return Blocked(
-        f"{source.member} runs Valkey {source.version} and {target.member} {target.version}, which can't read keys "
-        "of a newer server",
-        f'Run `pulumi up` with `version: "{line_of(source.version)}"` and `shards: {k.spec.shards}`: it brings all '
-        "members to that version first, and moves the slots after that.",
+        f"{source.member} runs Valkey {source.version} and {target.member} runs {target.version}, which cannot "
+        "read the keys of a newer server",
+        f'Run `pulumi up` with `version: "{line_of(source.version)}"` and `shards: {k.spec.shards}`. It upgrades '
+        "all members first and then migrates the slots.",
         (source.member, target.member),
     )
 
@@ -358,7 +359,7 @@ def _atomic_step(one: Transfer, found: Gathered[Action]) -> Action | None:
     if any(job.other_id == target.node_id for job in source.running_jobs):
         return None
     if source.migrating or target.importing or source.importing:
-        found.symptom(source.member, "its open slots are closed before it gives others away")
+        found.symptom(source.member, "its open slots are closed, before it migrates others")
         return None
     free = one.slots - union(job.slots for job in source.running_jobs)
     if not free:

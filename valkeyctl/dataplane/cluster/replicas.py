@@ -57,21 +57,21 @@ def _attach(k: ClusterState, node: NodeView, primary: NodeView, found: Gathered[
         if not in_sync(node, primary):
             found.wait(node.member, f"it is in sync with {primary.member}", WaitReason.REPLICA_SYNC)
     elif node.role is Role.PRIMARY and node.slots:
-        found.wait(node.member, f"it notices that {primary.member} has taken over its slots")
+        found.wait(node.member, f"it learns that {primary.member} has taken over its slots")
     elif node.role is Role.PRIMARY and node.keys:
         found.refuse(
             f"{node.member} is a primary without slots and holds {node.keys} keys; "
             f"{primary.member} owns its shard's slots",
-            f"See whether its keys are wanted; if not, empty it (FLUSHALL on {node.endpoint.pod}).",
+            f"Back up the keys if you need them, and then run FLUSHALL on {node.endpoint.pod}.",
             node.member,
         )
     elif node.primary_id in k.lost:
-        found.symptom(node.member, "the shard of its primary is settled: it may have the only copy of it")
+        found.symptom(node.member, "its lost primary is replaced: it may have the only copy of the data")
     elif node.primary_id in k.ghost_of_id and node.keys and not primary.keys:
         found.refuse(
             f"{node.member} holds {node.keys} keys of a primary that is gone; {primary.member}, which owns the slots, "
             "holds none",
-            f"See whether its keys are wanted; if not, empty it (CLUSTER RESET on {node.endpoint.pod}).",
+            f"Back up the keys if you need them, and then run CLUSTER RESET on {node.endpoint.pod}.",
             node.member,
         )
     else:
@@ -81,7 +81,7 @@ def _attach(k: ClusterState, node: NodeView, primary: NodeView, found: Gathered[
 def _replicate(k: ClusterState, node: NodeView, primary: NodeView, found: Gathered[Action]) -> None:
     peer = node.peers.get(primary.node_id)
     if peer is None or peer.handshake or peer.role is not Role.PRIMARY:
-        found.wait(node.member, f"it knows {primary.member} as a primary")
+        found.wait(node.member, f"it lists {primary.member} as a primary")
     elif primary.member not in k.owned and k.target[primary.member.shard] - union(k.owned.values()):
         # The choice of primary is not final until it owns slots, because a member with the data may still appear. If
         # other shards own all its target slots, there is no such member, and it needs a replica before they migrate.
@@ -135,7 +135,7 @@ def _detach_a_replica(k: ClusterState, shard: Shard, found: Gathered[Action]) ->
             found.do(Detach(node.member))
             return
     for node in shard.nodes[:1]:
-        found.wait(node.member, "it is in sync with the primary that it replicates now", WaitReason.REPLICA_SYNC)
+        found.wait(node.member, "it is in sync with its current primary", WaitReason.REPLICA_SYNC)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -155,12 +155,12 @@ def all_is_heard(k: ClusterState, giver: NodeView, taker: NodeView, slots: SlotS
     """Return whether gossip has converged enough to migrate `slots`. If not, plan the missing announcement."""
     peer = taker.peers.get(giver.node_id)
     if peer is None or not slots.issubset(peer.slots) or peer.config_epoch < giver.config_epoch:
-        found.symptom(taker.member, f"it hears which slots {giver.member} owns")
+        found.symptom(taker.member, f"it learns which slots {giver.member} owns")
         _tell(giver, taker, found)
         return False
     for other in k.view.nodes.values():
         if other is not giver and other.role is Role.PRIMARY and other.config_epoch == giver.config_epoch:
-            found.symptom(giver.member, f"it has an epoch that {other.member} hasn't")
+            found.symptom(giver.member, f"its config epoch differs from that of {other.member}")
             # The node with the smaller ID raises its epoch when it receives a packet from the other.
             smaller, larger = sorted((giver, other), key=lambda node: node.node_id)
             _tell(larger, smaller, found)
@@ -215,7 +215,7 @@ def hand_over(k: ClusterState, shards: Sequence[Shard], found: Gathered[Action])
         else:
             disk_problem = "" if candidate is None else trouble_of_heir(candidate.disk_trouble, primary.disk_trouble)
             why = f" ({disk_problem})" if disk_problem else ""
-            found.symptom(wanted, f"it can take the primary's role over from {primary.member}{why}")
+            found.symptom(wanted, f"it is ready for a switchover from {primary.member}{why}")
 
 
 def move_role(k: ClusterState, primary: NodeView, heir: NodeView, found: Gathered[Action]) -> bool:
@@ -223,7 +223,7 @@ def move_role(k: ClusterState, primary: NodeView, heir: NodeView, found: Gathere
     if role_is_heard(k, primary, heir, found):
         found.do(Switchover(heir.member, primary.member))
         return True
-    found.symptom(heir.member, f"the primaries hear that it replicates {primary.member}")
+    found.symptom(heir.member, f"the primaries learn that it replicates {primary.member}")
     return False
 
 

@@ -35,7 +35,7 @@ def plan_roles(spec: Spec, view: View) -> Plan:
     hand_over(k, shards, builder)
     for shard in shards:
         if shard.index in spec.primaries and owner_of(k, shard) is None and not owns_nothing(k, shard):
-            builder.wait(Member(shard.index, 0), f"shard {shard.index} has one primary that answers")
+            builder.wait(Member(shard.index, 0), f"shard {shard.index} has exactly one reachable primary")
     remind_of_slots(k, shards, builder)
     waits = (*builder.waits, *builder.symptoms)
     return Round(tuple(builder.actions), waits) if builder.actions or waits else Done()
@@ -75,12 +75,12 @@ def _plan_shard_scale_in(
     first = Member(shard.index, 0)
     if primary is None:
         if not owns_nothing(k, shard):
-            found.wait(first, f"shard {shard.index} has one primary that answers: it may be a member that goes")
+            found.wait(first, f"shard {shard.index} has exactly one reachable primary, which may be scaled in")
         return
     if primary.member.ordinal < keep:
         for node in shard.nodes:
             if node.member.ordinal >= keep and node.slots:
-                found.wait(node.member, f"it hears that {primary.member} has taken over")
+                found.wait(node.member, f"it learns that {primary.member} has taken over")
         return
     candidates = [node for node in shard.nodes if node.member.ordinal < keep and is_fit(node, primary)]
     best = switchover_target(
@@ -89,13 +89,13 @@ def _plan_shard_scale_in(
     if best is None:
         found.wait(
             first,
-            f"a member that stays is in sync with {primary.member}, which is to go, and its disk works",
+            f"a remaining member with a healthy disk is in sync with {primary.member}, which is being removed",
             WaitReason.REPLICA_SYNC,
         )
     elif not found.actions and can_hand_over(k, shards, primary, best):
         move_role(k, primary, best, found)
     else:
-        found.wait(best.member, f"it can take the primary's role over from {primary.member}, which is to go")
+        found.wait(best.member, f"it is ready for a switchover from {primary.member}, which is being removed")
 
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -107,7 +107,7 @@ def _union(ids: Iterable[Set[str]]) -> frozenset[str]:
 # ----------------------------------------------------------------------------------------------------------------------
 # Determination of each shard's primary from the observed state. Ordinals only break ties.
 
-CONSENT = "`allowDataLoss: true` for the instance: then empty servers take over."
+CONSENT = "`allowDataLoss: true` for the instance to assign the slots to empty nodes."
 PING_PERIOD_S = 10.0
 """The default of `repl-ping-replica-period`: how often a primary pings its replicas."""
 
@@ -193,10 +193,10 @@ def _reassignment_obstacle(k: ClusterState, index: int, nodes: tuple[NodeView, .
     if ghost.kind is Kind.UNDECLARED:
         if ghost.seen_alive:
             return Shard(index, nodes, problem=_on_undeclared(k, ghost))
-        hint = f"to have it back, declare {_setting_to_restore(k, ghost)}"
-        return Shard(index, nodes, waits_for=f"the others notice that {ghost} is gone; {hint}")
+        hint = f"to restore it, set {_setting_to_restore(k, ghost)}"
+        return Shard(index, nodes, waits_for=f"{ghost} is marked as failed; {hint}")
     if ghost.kind is Kind.AWAY and ghost.seen_alive:
-        return Shard(index, nodes, waits_for=f"{ghost} answers; the others reach it")
+        return Shard(index, nodes, waits_for=f"{ghost} responds; the other nodes can reach it")
     candidates = tuple(n for n in k.nodes.values() if n.primary_id == ghost.node_id and has_copy(n))
     if candidates:
         return _with_candidates(k, index, nodes, ghost, candidates)
@@ -218,7 +218,7 @@ def _with_candidates(
             m for m in k.spec.shard_members(index) if m in k.view.missing and not k.silent_for(m, after_s or 0)
         ]
         waits_for = (
-            f"{recently_missing[0]} comes back; it may have a better copy"
+            f"{recently_missing[0]} returns; it may have newer data"
             if recently_missing
             else f"{names} takes over from {ghost}"
         )
@@ -230,30 +230,30 @@ def _with_candidates(
         if not away or any(asks_for_votes(k, candidate) for candidate in heirs):
             return Shard(index, nodes, waits_for=f"{names} takes over from {ghost}", heirs=heirs)
         # A missing member may have newer data, so a forced failover requires the user's `takeover` setting.
-        too_old = f"{names} was without it for too long to ask for votes"
-        waits_for = f"{ghost} comes back; {too_old}; {_takeover_hint(after_s)}"
+        too_old = f"{names} has been disconnected too long to start an election"
+        waits_for = f"{ghost} returns; {too_old}; {_takeover_hint(after_s)}"
         return Shard(index, nodes, waits_for=waits_for, heirs=heirs)
-    elected = f"a majority of the primaries comes back and elects {names} in the place of {ghost}"
-    waits_for = f"{elected}; {_takeover_hint(after_s, ' without one')}"
+    elected = f"a majority of the primaries returns and elects {names} to replace {ghost}"
+    waits_for = f"{elected}; {_takeover_hint(after_s, ' without a majority')}"
     return Shard(index, nodes, waits_for=waits_for, heirs=heirs)
 
 
 def _takeover_hint(after_s: float | None, without: str = "") -> str:
     """Describe how the `takeover` setting applies to a replica that cannot be elected."""
     if after_s is None:
-        return f"to have it take over{without}, declare `takeover: {{afterSeconds: …}}`"
-    return f"after {after_s:g} s it takes over{without}, as declared"
+        return f"to let it take over{without}, set `takeover: {{afterSeconds: …}}`"
+    return f"after {after_s:g} s it takes over{without}, as `takeover` allows"
 
 
 def _possible_recovery(k: ClusterState, ghost: StaleNode) -> str:
     """Describe what may still bring back a lost owner or a copy of its data, or return "" if nothing can."""
     if ghost.kind is Kind.AWAY:
-        return f"{ghost} comes back; no copy of its data answers"
+        return f"{ghost} returns; no replica with its data is reachable"
     away = [g for g in k.ghosts if g.kind is Kind.AWAY and _replicates(g, ghost)]
     if away:
-        return f"{away[0]} comes back; it may have the only copy of the data of {ghost}"
+        return f"{away[0]} returns; it may have the only copy of the data of {ghost}"
     # The member with its name has a new ID, but the old node may be alive until its peers detect a failure.
-    return f"the others notice that {ghost} is gone" if ghost.seen_alive else ""
+    return f"{ghost} is marked as failed" if ghost.seen_alive else ""
 
 
 def _replicates(replica: StaleNode, primary: StaleNode) -> bool:
@@ -270,8 +270,8 @@ def _replica_counts(k: ClusterState) -> Mapping[str, int]:
 
 def _on_undeclared(k: ClusterState, ghost: StaleNode) -> Blocked:
     return Blocked(
-        f"slots {k.lost[ghost.node_id]} are on {ghost}, which isn't declared",
-        "The next `pulumi up` moves them to the declared shards.",
+        f"slots {k.lost[ghost.node_id]} are on {ghost}, which is not in the spec",
+        "Run `pulumi up` to migrate them to the desired shards.",
     )
 
 
@@ -286,24 +286,24 @@ def _setting_to_restore(k: ClusterState, ghost: StaleNode) -> str:
 def _no_majority(k: ClusterState, ghost: StaleNode) -> Blocked:
     gone = sum(1 for node_id in k.lost if k.ghost_of_id[node_id].kind is Kind.GONE)
     return Blocked(
-        f"{gone} of {len(k.elector_ids)} primaries are gone for good, so that no majority can elect a new one "
+        f"{gone} of {len(k.elector_ids)} primaries are permanently gone, so no majority can elect a replacement "
         f"for {ghost}",
-        "Bring the Pods back with their volumes, or declare `takeover: {afterSeconds: …}` for the instance: then the "
-        "best copies take over, and what only the lost primaries had is lost.",
+        "Restore the Pods with their volumes, or set `takeover: {afterSeconds: …}` for the instance to promote the "
+        "best replicas without an election. Unreplicated writes are then lost.",
     )
 
 
 def way_back(k: ClusterState) -> str:
     """Return the start of the remedy for lost data, which `CONSENT` completes. Only PVCs allow recovery."""
-    return "Bring a Pod of the shard back with its volume, or set" if k.spec.persistent else "Set"
+    return "Restore a Pod of the shard with its volume, or set" if k.spec.persistent else "Set"
 
 
 def _data_gone(k: ClusterState, ghost: StaleNode) -> Blocked:
     shard, undeclared = k.shard_of_ghost[ghost.node_id], _setting_to_restore(k, ghost)
     where = "" if undeclared else f"shard {shard}: "
-    remedy = f"Declare {undeclared} again, to have it back with its volume, or set" if undeclared else way_back(k)
+    remedy = f"Set {undeclared} again to restore it from its volume, or set" if undeclared else way_back(k)
     return Blocked(
-        f"{where}{ghost} is gone and so is every copy of its data; slots {k.lost[ghost.node_id]} have no owner",
+        f"{where}{ghost} and every copy of its data are gone; slots {k.lost[ghost.node_id]} have no owner",
         f"{remedy} {CONSENT}",
         k.spec.shard_members(shard),
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
-from enum import Enum
+from enum import Enum, auto
 from functools import cached_property
 
 from valkeyctl.dataplane.model import Member, Spec, member_of_host
@@ -22,12 +22,18 @@ from valkeyctl.dataplane.view import Absent, JobState, NodeView, Outcome, Peer, 
 class Kind(Enum):
     """The relation of a stale node to the instance."""
 
-    AWAY = "a declared member that didn't answer, and may come back as it was"
-    GONE = "it can't come back: its place is taken by another node, or nobody has an address for it"
-    UNDECLARED = "a member of this instance that isn't declared (any more), and alive"
-    FOREIGN = "somebody else's"
-    UNNAMED = "nobody has heard its name yet, nor misses it, and it owns nothing"
-    SILENT = "it owns slots, nobody has heard its name, and nobody has an answer from it now"
+    AWAY = auto()
+    """A member that did not respond and may return with this ID."""
+    GONE = auto()
+    """A node that cannot return: its member has a new ID, or no node has an address for it."""
+    UNDECLARED = auto()
+    """A live member of this instance that is not in the spec."""
+    FOREIGN = auto()
+    """A node that does not belong to this instance."""
+    UNNAMED = auto()
+    """A node without slots whose host name is not known yet and that is not marked as failed."""
+    SILENT = auto()
+    """A slot owner whose host name is unknown and that does not respond to any member."""
 
 
 @dataclass(frozen=True)

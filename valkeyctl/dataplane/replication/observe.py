@@ -48,7 +48,7 @@ def _ask(session: Session) -> ServerView:
     try:
         node = parse.server_view(session.endpoint, info, announced)
     except parse.StillLoading as e:
-        raise errors.Loading("the server still reads its dataset", where=where(session.endpoint)) from e
+        raise errors.Loading("the server is still loading its dataset", where=where(session.endpoint)) from e
     except (ValueError, LookupError) as e:
         raise errors.NotUnderstood(
             "what answers there doesn't speak like a Valkey server", where=where(session.endpoint)

@@ -331,7 +331,7 @@ def test_without_a_log_servers_are_told_to_save_before_they_stop(stage: Stage) -
 
 def test_servers_whose_log_is_not_written_yet_are_not_stopped(stage: Stage) -> None:
     stage.create(persistent=True)
-    with pytest.raises(Blocked, match="s0-0: it writes no append-only file yet"):
+    with pytest.raises(Blocked, match="s0-0: AOF is not enabled yet"):
         prepare(stage, paused=True, settings={"appendonly": "yes", "shutdown-on-sigterm": "default"})
     assert takes_writes(stage, FIRST)
     assert json.loads(stage.fake.objects[DECLARED]["data"]["declared.json"])["paused"] is False

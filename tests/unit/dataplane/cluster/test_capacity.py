@@ -52,7 +52,7 @@ def test_three_shards_do_not_hold_what_four_did() -> None:
     blocked = refusal(full)
     assert blocked is not None
     assert "shard 0 would need about 107 of 100 MB of `maxmemory`, shard 1" in blocked.reason
-    assert "`noeviction` refuses writes" in blocked.reason
+    assert "`noeviction` would reject writes" in blocked.reason
     assert "more memory" in blocked.remedy
 
 
@@ -94,7 +94,7 @@ def test_what_is_not_sure_is_told_and_not_refused() -> None:
     full = found(THREE, view(0.765))
     assert len(full) == 3
     assert refusal(full) is None
-    assert warning(full).startswith("shards will be full, and `noeviction` refuses writes then: shard 0 would need")
+    assert warning(full).startswith("shards will be full, and `noeviction` will reject writes: shard 0 would need")
 
 
 @pytest.mark.parametrize(
@@ -111,7 +111,7 @@ def test_the_policy_says_what_comes_of_it(policy: str, expiring: float, *, refus
     full = found(THREE, view(0.8, policy, expiring=expiring))
     assert (refusal(full) is not None) is refuses
     if not refuses:
-        assert warning(full).startswith(f"keys will be evicted, about 20 MB of them, by `{policy}`: shard 0")
+        assert warning(full).startswith(f"`{policy}` will evict about 20 MB of keys: shard 0")
 
 
 def test_a_declared_policy_counts() -> None:

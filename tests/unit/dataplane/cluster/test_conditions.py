@@ -29,15 +29,15 @@ def test_at_the_goal_there_is_nothing_to_do() -> None:
 
 
 def test_a_full_disk_is_not_ready_with_the_reason() -> None:
-    full = change(formed().view(), S01, disk_trouble="the append-only file couldn't be written to")
+    full = change(formed().view(), S01, disk_trouble="the last AOF write failed")
     found = report_of(replace(SPEC, persistent=True, formed=True), full)
     assert found.phase is Phase.DEGRADED
     assert found.condition("DisksWritten").reason == found.condition("Ready").reason == "WriteFailed"
-    assert "s0-1: the append-only file couldn't be written to" in found.condition("Ready").message
+    assert "s0-1: the last AOF write failed" in found.condition("Ready").message
     assert report_of(SPEC, full).phase is Phase.READY, "there is no volume"
 
 
-@pytest.mark.parametrize(("tellers", "told"), [([S01], "s0-1 remembers "), ([S01, S10], "s0-1, s1-0 remember ")])
+@pytest.mark.parametrize(("tellers", "told"), [([S01], "s0-1 still lists "), ([S01, S10], "s0-1, s1-0 still list ")])
 def test_who_remembers_a_node_that_is_gone_is_told_in_good_english(tellers: list[Member], told: str) -> None:
     gone = views.stranger(5, host="t-s9-0.headless.test.svc", slots=SlotSet(), failed=True, linked=False)
     condition = report_of(SPEC, views.add_peer(formed().view(), gone, tellers)).condition("MembersKnown")

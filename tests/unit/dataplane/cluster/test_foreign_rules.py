@@ -30,8 +30,8 @@ def test_nothing_is_done_beside_somebody_elses_node(peer: object) -> None:
     view = views.add_peer(formed().view(), peer, [S20])  # type: ignore[arg-type]
     view = change(view, S01, role=Role.PRIMARY, primary_id="", link=None, keys=0)  # there would be something to do
     what = views.blocked(SPEC, view)
-    assert "s2-0 is in one cluster with" in what.reason
-    assert "belongs to somebody else" in what.reason
+    assert "s2-0 is in the same cluster as" in what.reason
+    assert "does not belong to this instance" in what.reason
     assert what.members == (S20,)
 
 
@@ -39,7 +39,7 @@ def test_beside_a_stranger_that_owns_nothing_the_instance_is_healed() -> None:
     """The stranger itself is left: it would come back, and its own cluster's nodes would forget whom ours forget."""
     dead = views.stranger(3, slots=SlotSet(), failed=True, linked=False)
     view = views.add_peer(views.add_peer(formed().view(), EMPTY, SPEC.members), dead, SPEC.members)
-    assert "CLUSTER RESET HARD on it" in views.blocked(SPEC, view).remedy
+    assert "CLUSTER RESET HARD on that node" in views.blocked(SPEC, view).remedy
     view = change(view, S01, role=Role.PRIMARY, primary_id="", link=None, keys=0)
     what = plan(SPEC, view)
     assert isinstance(what, Round)
@@ -67,7 +67,7 @@ def test_beside_a_stranger_nobody_is_given_free_slots() -> None:
 )
 def test_a_stranger_that_is_being_given_slots_may_have_keys(entangled: dict[str, object]) -> None:
     view = change(views.add_peer(formed().view(), EMPTY, SPEC.members), S00, **entangled)
-    assert "Nobody can tell whose slots count" in views.blocked(SPEC, view).remedy
+    assert "Separate the two clusters manually" in views.blocked(SPEC, view).remedy
 
 
 def test_a_fresh_member_leaves_the_cluster_that_it_was_pulled_into() -> None:
@@ -78,7 +78,7 @@ def test_a_fresh_member_leaves_the_cluster_that_it_was_pulled_into() -> None:
     pulled = views.add_peer(world.view(), views.stranger(1), [S21])
     assert views.actions(SPEC, pulled) == (LeaveForeignCluster(S21),), "and nothing else, before it has left"
     peer = replace(EMPTY, node_id="f" * 40, handshake=True)
-    assert "introduced" in views.waits(SPEC, views.add_peer(pulled, peer, [S21]))
+    assert "CLUSTER MEET handshakes" in views.waits(SPEC, views.add_peer(pulled, peer, [S21]))
 
     node, known = pulled.nodes[S21], pulled.nodes[S00].peers[world.at(S20).node_id]
     follower = replace(EMPTY, role=Role.REPLICA, primary_id=node.node_id)
@@ -90,7 +90,7 @@ def test_a_fresh_member_leaves_the_cluster_that_it_was_pulled_into() -> None:
         "an owner of ours is in that cluster too": views.add_peer(pulled, views.stranger(1), [S00]),
     }
     for why, view in stays.items():
-        assert "belongs to somebody else" in views.blocked(SPEC, view).reason, why
+        assert "does not belong to this instance" in views.blocked(SPEC, view).reason, why
 
 
 def test_an_instance_that_may_have_lost_its_slots_to_strangers_leaves_them_by_consent() -> None:
@@ -99,14 +99,14 @@ def test_an_instance_that_may_have_lost_its_slots_to_strangers_leaves_them_by_co
     everybody = tuple(LeaveForeignCluster(member) for member in SPEC.members)
     assert views.actions(SPEC, view) == everybody, "it was never Ready"
     was_ready = replace(SPEC, formed=True)
-    assert "what it had may be there" in views.blocked(was_ready, view).remedy
+    assert "holds this instance's data" in views.blocked(was_ready, view).remedy
     assert views.actions(replace(was_ready, accept_data_loss=True), view) == everybody
 
 
 def test_two_members_with_one_id_are_left_to_a_person() -> None:
     world = formed()
     view = change(world.view(), S21, node_id=world.at(S11).node_id)
-    assert "s1-1 and s2-1 are one node to the cluster" in views.blocked(SPEC, view).reason
+    assert "s1-1 and s2-1 have the same node ID" in views.blocked(SPEC, view).reason
 
 
 def test_a_dead_entry_that_owns_nothing_is_forgotten_whoever_it_was() -> None:
@@ -118,7 +118,7 @@ def test_a_dead_entry_that_owns_nothing_is_forgotten_whoever_it_was() -> None:
 
 def test_a_node_that_has_not_told_its_name_yet_is_waited_for() -> None:
     peer = views.stranger(8, host="", slots=SlotSet())
-    assert "hears the name of 10.9.9.8:6379" in views.waits(SPEC, views.add_peer(formed().view(), peer, [S00]))
+    assert "learns the host name of 10.9.9.8:6379" in views.waits(SPEC, views.add_peer(formed().view(), peer, [S00]))
     nobody = replace(peer, suspect=True)
     steps = views.actions(SPEC, views.add_peer(formed().view(), nobody, [S00]))
     assert [type(step) for step in steps] == [Forget]
@@ -141,7 +141,7 @@ def test_slots_on_a_member_that_is_not_declared_any_more_are_left_there() -> Non
     view = views.View({m: o for m, o in view.outcomes.items() if m.shard < 3})
     what = views.blocked(fewer, view)
     assert "t-s3-0" in what.reason
-    assert "isn't declared" in what.reason
+    assert "not in the spec" in what.reason
 
 
 def come_back(before: World, fewer: Spec, lost: Member) -> tuple[View, View]:
@@ -159,10 +159,10 @@ def come_back(before: World, fewer: Spec, lost: Member) -> tuple[View, View]:
 def test_slots_of_a_shard_that_comes_back_undeclared_take_consent() -> None:
     fewer = Spec("t", 3, 0, planned_layout(3), formed=True)
     silent, missed = come_back(formed(Spec("t", 4, 0, planned_layout(4))), fewer, Member(3, 0))
-    assert "is gone; to have it back, declare `shards: 4`" in views.waits(fewer, silent)
+    assert "is marked as failed; to restore it, set `shards: 4`" in views.waits(fewer, silent)
     what = views.blocked(fewer, missed)
     assert "slots 12288-16383 have no owner" in what.reason
-    assert "Declare `shards: 4` again" in what.remedy
+    assert "Set `shards: 4` again" in what.remedy
 
 
 def test_the_copy_of_a_primary_that_comes_back_undeclared_takes_over() -> None:
@@ -171,5 +171,5 @@ def test_the_copy_of_a_primary_that_comes_back_undeclared_takes_over() -> None:
     world.settle()
     fewer = Spec("t", 3, 0, planned_layout(3), formed=True)
     silent, missed = come_back(world, fewer, S21)
-    assert "is gone; to have it back, declare `replicas: 1`" in views.waits(fewer, silent)
+    assert "is marked as failed; to restore it, set `replicas: 1`" in views.waits(fewer, silent)
     assert "s2-0 takes over from t-s2-1" in views.waits(fewer, missed)

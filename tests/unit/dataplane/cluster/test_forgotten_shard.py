@@ -30,7 +30,7 @@ def test_it_takes_consent(shard: int) -> None:
     world = lost_and_forgotten(2, shard)
     ended = finish(world)
     assert isinstance(ended, Blocked)
-    assert f"slots {THREE.layout[shard]} have no owner, and shard {shard} came back without any data" in ended.reason
+    assert f"slots {THREE.layout[shard]} have no owner, and shard {shard} restarted without data" in ended.reason
     assert "`allowDataLoss: true`" in ended.remedy
     assert set(ended.members) == set(THREE.shard_members(shard))
     world.spec = replace(world.spec, accept_data_loss=True)

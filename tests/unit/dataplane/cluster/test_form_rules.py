@@ -63,7 +63,7 @@ def test_many_members_are_all_introduced_again_when_each_has_a_new_address() -> 
 def test_a_broken_link_to_the_right_address_is_left_to_the_server() -> None:
     world = formed()
     view = change_peers(world.view(), world.at(S10).node_id, [S21], lambda p: replace(p, linked=False))
-    assert "s2-1: wait until it knows s1-0" in views.waits(SPEC, view)
+    assert "s2-1: wait until it is connected to s1-0" in views.waits(SPEC, view)
 
 
 def test_an_introduction_under_way_is_not_begun_again() -> None:
@@ -72,4 +72,4 @@ def test_an_introduction_under_way_is_not_begun_again() -> None:
     temporary = views.stranger(3, handshake=True, host="", slots=SlotSet())
     under_way = replace(temporary, address="10.0.7.7", port=6379)
     view = views.add_peer(world.view(), under_way, [m for m in SPEC.members if m != S10])
-    assert "it knows" in views.waits(SPEC, view)
+    assert "it is connected to" in views.waits(SPEC, view)

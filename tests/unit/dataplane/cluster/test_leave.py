@@ -86,7 +86,7 @@ def test_one_that_owns_nothing_and_still_holds_keys_is_left_to_a_person() -> Non
     leaver.data |= {(0, "a stray")}
     what = finish(world)
     assert isinstance(what, Blocked)
-    assert "s2-0 is leaving and owns no slots, and holds 1 keys" in what.reason
+    assert "s2-0 is being removed and owns no slots, but still holds 1 keys" in what.reason
     assert "FLUSHALL on t-s2-0" in what.remedy
     assert world.at(leaver.member) is leaver, "it wasn't reset"
 
@@ -133,7 +133,7 @@ def test_nobody_leaves_while_it_is_being_introduced(who: str) -> None:
     what = plan(world.spec, View({**view.outcomes, one: replace(node, peers={**node.peers, met.node_id: met})}))
     assert isinstance(what, Round)
     assert what.actions == ()
-    assert "s3-0: wait until nobody is being introduced to it any more" in what.describe()
+    assert "s3-0: wait until its CLUSTER MEET handshakes finish" in what.describe()
 
 
 def test_a_shard_that_replicates_a_drained_member_detaches_from_it() -> None:

@@ -209,7 +209,7 @@ def test_who_is_being_introduced_isnt_let_go_before_that_has_ended() -> None:
     what = plan(world.spec, still)
     assert isinstance(what, Round)
     assert not what.actions
-    assert "nobody is being introduced to it any more" in "; ".join(what.describe())
+    assert "its CLUSTER MEET handshakes finish" in "; ".join(what.describe())
 
 
 def test_a_shard_that_is_empty_for_a_moment_while_it_exchanges_slots_keeps_its_id() -> None:

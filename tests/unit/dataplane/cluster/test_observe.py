@@ -51,7 +51,7 @@ def test_another_member_that_has_the_address_now_is_not_taken_for_this_one(host:
     own = f"10.0.0.1:6379@16379{f',{host}' if host else ''}"
     nodes = f"{B} 10.0.0.2:6379@16379,t-s0-1.x master - 0 0 1 connected\n{A} {own} myself,master - 0 0 3 connected\n"
     assert parse.own_host(nodes.encode()) == host
-    with pytest.raises(errors.ConnectFailed, match="s1-0 answers there now") if is_other else nullcontext():
+    with pytest.raises(errors.ConnectFailed, match="now belongs to s1-0") if is_other else nullcontext():
         _refuse_another(endpoint(S00, "10.0.0.1"), host)
 
 

@@ -53,7 +53,7 @@ def test_one_that_is_whole_may_stop() -> None:
 def test_a_replica_that_lacks_something_is_waited_for(gone: bool) -> None:  # noqa: FBT001
     view = formed().view()
     view = absent(view, S11) if gone else change(view, S11, link=DOWN)
-    assert waits(view) == ("s1-1: wait until it has all that s1-0, its primary, has",)
+    assert waits(view) == ("s1-1: wait until it has caught up with its primary s1-0",)
     assert in_sync_with_primary(SPEC, view) == ALL - {S11}
     assert decided(view, ALL - {S11}) == Done(), "unless it was given up"
 
@@ -62,7 +62,7 @@ def test_under_writes_a_little_may_be_under_way_and_in_the_end_nothing() -> None
     view = formed().view()
     view = change(view, S00, offset=view.nodes[S01].offset + 1)
     assert decided(view) == Done()
-    assert waits(view, exactly=True) == ("s0-1: wait until it has all that s0-0, its primary, has",)
+    assert waits(view, exactly=True) == ("s0-1: wait until it has caught up with its primary s0-0",)
     assert decided(change(view, S01, offset=view.nodes[S00].offset), exactly=True) == Done()
 
 
@@ -74,7 +74,7 @@ def test_a_shard_without_its_primary_is_waited_for_once() -> None:
 
     lost = change_peers(world.view(), world.at(S20).node_id, ALL - {S20}, failed)
     view = change(absent(lost, S20), S21, link=DOWN)
-    assert waits(view) == ("s2-0: wait until shard 2 has one primary that answers",)
+    assert waits(view) == ("s2-0: wait until shard 2 has exactly one reachable primary",)
     assert serving_primaries(SPEC, view) == (S00, S10)
 
 
@@ -94,13 +94,13 @@ def test_of_a_shard_without_slots_nothing_is_waited_for(exactly: bool) -> None: 
 @pytest.mark.parametrize(
     ("info", "told"),
     [
-        ("aof_enabled:1 aof_last_write_status:ok rdb_last_bgsave_status:err", "the last snapshot couldn't be written"),
+        ("aof_enabled:1 aof_last_write_status:ok rdb_last_bgsave_status:err", "the last RDB save failed"),
         (
             "aof_enabled:1 aof_last_write_status:err rdb_last_bgsave_status:err",
-            "the append-only file couldn't be written to",
+            "the last AOF write failed",
         ),
-        ("aof_enabled:1 aof_last_write_status:err", "the append-only file couldn't be written to"),
-        ("aof_enabled:0 rdb_last_bgsave_status:err", "the last snapshot couldn't be written"),
+        ("aof_enabled:1 aof_last_write_status:err", "the last AOF write failed"),
+        ("aof_enabled:0 rdb_last_bgsave_status:err", "the last RDB save failed"),
         ("aof_enabled:0 rdb_last_bgsave_status:ok aof_last_write_status:err", ""),
         ("", ""),
     ],
@@ -108,17 +108,17 @@ def test_of_a_shard_without_slots_nothing_is_waited_for(exactly: bool) -> None: 
 def test_a_disk_that_takes_nothing_is_told_of(info: str, told: str) -> None:
     facts = dict(word.split(":") for word in info.split())
     assert disk_trouble(facts) == told
-    assert disk_trouble(facts, snapshots=False) == ("" if "snapshot" in told else told)
-    assert kept_trouble(facts) == ("" if "snapshot" in told and "aof_enabled:1" in info else told)
+    assert disk_trouble(facts, snapshots=False) == ("" if "RDB" in told else told)
+    assert kept_trouble(facts) == ("" if "RDB" in told and "aof_enabled:1" in info else told)
 
 
-STILL = "its append-only file is still being written"
+STILL = "an AOF rewrite is in progress"
 
 
 @pytest.mark.parametrize(
     ("info", "told"),
     [
-        ("aof_enabled:0", "it writes no append-only file yet"),
+        ("aof_enabled:0", "AOF is not enabled yet"),
         ("aof_enabled:1 aof_rewrite_in_progress:1 aof_base_size:0", STILL),
         ("aof_enabled:1 aof_rewrite_scheduled:1 aof_base_size:0", STILL),
         # Switched off and on again: the size is that of the file before.

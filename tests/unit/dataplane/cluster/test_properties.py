@@ -23,7 +23,7 @@ from valkeyctl.dataplane.steps import Action
 from valkeyctl.dataplane.view import Phase, Role
 
 MOST_ROUNDS = 60
-MAJORITY_LOST = "primaries are gone for good"
+MAJORITY_LOST = "primaries are permanently gone"
 
 
 @st.composite

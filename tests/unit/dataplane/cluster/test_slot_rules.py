@@ -46,7 +46,7 @@ def test_slots_of_living_shards_are_moved_as_declared() -> None:
     to_id = world.at(S10).node_id
     assert views.actions(declared, world.view()) == (MigrateSlots(S00, S10, to_id, SlotSet.span(100, 5460)),)
     unseen = replace(declared, may_move=False)
-    assert "5361 slots are with another shard than declared" in views.blocked(unseen, world.view()).reason
+    assert "5361 slots are not on their desired shard" in views.blocked(unseen, world.view()).reason
     assert report_of(declared, formed().view()).condition("SlotsCovered").reason == "SlotsElsewhere"
 
 
@@ -65,7 +65,7 @@ def test_strangers_that_claim_the_same_slots_are_kept_apart() -> None:
         world.at(member).slots = SlotSet.span(0, 5460)
         world.at(member).data = frozenset({(0, str(member))})
     what = plan(SPEC, world.view())
-    assert "don't know each other, both claim slots 0-5460, and both hold keys" in repr(what)
+    assert "are not connected, both claim slots 0-5460, and both hold keys" in repr(what)
     world.at(S20).slots, world.at(S20).epoch = SPEC.layout[2], 3
     assert not [step for step in views.actions(SPEC, world.view()) if isinstance(step, Introduce)]
     world.at(S10).data = frozenset()
@@ -92,7 +92,10 @@ def test_open_slots_are_closed_on_every_node_a_replicas_through_its_primary() ->
     half_moved = change(view, S10, open_slot_keys={77: 2})
     assert [(type(step), step.member) for step in views.actions(SPEC, half_moved)] == [(MoveKeys, S00)]
     elsewhere = change(view, S20, open_slot_keys={77: 2})
-    assert "slot 77 is half moved: s0-0 owns it and s2-0 holds keys of it" in views.blocked(SPEC, elsewhere).reason
+    assert (
+        "slot 77 is partially migrated: s0-0 owns it, but s2-0 holds some of its keys"
+        in views.blocked(SPEC, elsewhere).reason
+    )
 
 
 def test_an_open_slot_whose_other_end_is_away_is_left_open() -> None:
@@ -110,13 +113,13 @@ def test_keys_in_other_databases_are_never_taken_for_moved() -> None:
     by_keys = replace(by_name, migration=Migration(method="keys"))
     assert [type(step) for step in views.actions(by_keys, world.view())] == [MoveKeys]
     several = change(world.view(), S00, other_databases=True)
-    assert "s0-0 holds keys in other databases than 0" in views.blocked(by_keys, several).reason
+    assert "s0-0 holds keys outside database 0" in views.blocked(by_keys, several).reason
     assert [type(step) for step in views.actions(by_name, several)] == [MigrateSlots], "servers move them all"
     # What is open: closed where the other end can't hold a key of it, and else left to a person.
     assert views.actions(SPEC, change(begun, S00, other_databases=True)) == (CloseSlot(S00, 77),)
     half_moved = change(change(begun, S00, other_databases=True), S10, open_slot_keys={77: 2})
-    assert "s0-0 holds keys in other databases" in views.blocked(SPEC, half_moved).reason
-    assert "s1-0 holds keys in other databases" in views.blocked(SPEC, change(begun, S10, other_databases=True)).reason
+    assert "s0-0 holds keys outside database 0" in views.blocked(SPEC, half_moved).reason
+    assert "s1-0 holds keys outside database 0" in views.blocked(SPEC, change(begun, S10, other_databases=True)).reason
 
 
 def test_slots_never_go_to_a_server_that_cant_read_them() -> None:
@@ -124,7 +127,7 @@ def test_slots_never_go_to_a_server_that_cant_read_them() -> None:
     declared = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
     newer_gives = change(formed().view(), S10, version="8.1.8")
     blocked = views.blocked(declared, newer_gives)
-    assert "s0-0 runs Valkey 9.1.2 and s1-0 8.1.8, which can't read keys of a newer server" in blocked.reason
+    assert "s0-0 runs Valkey 9.1.2 and s1-0 runs 8.1.8, which cannot read the keys of a newer server" in blocked.reason
     assert '`version: "9.1"` and `shards: 3`' in blocked.remedy
     older_gives = change(formed().view(), S00, version="8.1.8")
     assert [type(step) for step in views.actions(declared, older_gives)] == [MoveKeys]

@@ -63,7 +63,7 @@ def test_until_it_moves_it_is_not_done_and_says_why() -> None:
 
 
 def test_no_role_moves_to_who_would_refuse_writes() -> None:
-    full = "the append-only file couldn't be written to"
+    full = "the last AOF write failed"
     view = change(formed().view(), S01, disk_trouble=full)
     assert handovers(WANTED, view) == [Switchover(S21, S20)]
     assert handovers(WANTED, change(view, S00, disk_trouble=full)) == [Switchover(S01, S00)], "no worse than now"
@@ -121,7 +121,7 @@ def test_nothing_else_is_done_in_the_same_round() -> None:
 
 
 def test_members_that_do_not_exist_cannot_be_named() -> None:
-    with pytest.raises(ValueError, match="no member s0-2"):
+    with pytest.raises(ValueError, match="s0-2 is not a member"):
         replace(SPEC, primaries={0: 2})
     with pytest.raises(ValueError, match="no member s3-0"):
         replace(SPEC, primaries={3: 0})
@@ -137,7 +137,7 @@ def test_a_role_elsewhere_is_no_fault_where_nobody_declares_it() -> None:
 def test_many_handovers_are_told_in_one_line() -> None:
     steps = [Switchover(Member(shard, 1), Member(shard, 0)) for shard in range(6)]
     (summary,) = summarize_steps(steps)
-    assert summary.message == "take the primaries' roles over at s0-1, s1-1, s2-1, s3-1, s4-1, s5-1"
+    assert summary.message == "s0-1, s1-1, s2-1, s3-1, s4-1, s5-1: switch over (CLUSTER FAILOVER)"
 
 
 # --- roles alone -----------------------------------------------------------------------------------------------------
@@ -170,7 +170,7 @@ def test_primaries_among_those_that_go_hand_over_to_the_best_that_stays() -> Non
     ahead = change(view, Member(1, 1), offset=100)
     ahead = change(ahead, Member(1, 2), offset=100)
     assert plan_retreat(WIDE, ahead, keep=2) == Round((Switchover(Member(1, 1), Member(1, 2)),))
-    full = change(ahead, Member(1, 1), disk_trouble="the append-only file couldn't be written to")
+    full = change(ahead, Member(1, 1), disk_trouble="the last AOF write failed")
     assert plan_retreat(WIDE, full, keep=2) == Round((Switchover(Member(1, 0), Member(1, 2)),))
 
 
@@ -225,7 +225,7 @@ def test_members_that_were_taken_out_are_waited_for_and_then_forgotten() -> None
     narrow = replace(SPEC, formed=True)
     left = View({member: outcome for member, outcome in view.outcomes.items() if member.ordinal < 2})
     told = views.waits(narrow, left)
-    assert "which isn't declared any more, has gone" in told
+    assert "which is no longer in the spec, is marked as failed" in told
     for shard in range(3):
         gone = world.at(Member(shard, 2)).node_id
         left = change_peers(left, gone, list(left.nodes), _failed)

@@ -41,15 +41,15 @@ def cut_off(*members: Member, for_s: float = 60.0) -> View:
 
 def test_nobody_takes_over_without_a_vote_unless_that_was_declared() -> None:
     told = views.waits(SPEC, cut_off(S00, S10, for_s=1e6))
-    assert "a majority of the primaries comes back and elects s0-1 in the place of t-s0-0" in told
+    assert "a majority of the primaries returns and elects s0-1 to replace t-s0-0" in told
     assert "as declared" not in told
-    assert "declare `takeover: {afterSeconds: …}`" in told
+    assert "set `takeover: {afterSeconds: …}`" in told
 
 
 def test_the_best_copies_take_over_once_the_majority_has_been_silent_for_long_enough() -> None:
     assert views.actions(TAKEOVER, cut_off(S00, S10)) == (TakeOver(S01), TakeOver(S11))
     told = views.waits(TAKEOVER, cut_off(S00, S10, for_s=29.0))
-    assert "after 30 s it takes over without one, as declared" in told
+    assert "after 30 s it takes over without a majority" in told
 
 
 def test_where_the_majority_answers_nobody_takes_over_without_its_vote() -> None:
@@ -64,9 +64,9 @@ def test_a_copy_that_its_server_calls_too_old_waits_for_a_person_who_is_told_so(
     """The majority was away with its primary, and is back."""
     view = change(cut_off(S00, for_s=29.0), S01, link=link)
     told = views.waits(SPEC, view)
-    assert "s0-1 was without it for too long to ask for votes" in told
-    assert "to have it take over, declare `takeover: {afterSeconds: …}`" in told
-    assert "after 30 s it takes over, as declared" in views.waits(TAKEOVER, view)
+    assert "s0-1 has been disconnected too long to start an election" in told
+    assert "to let it take over, set `takeover: {afterSeconds: …}`" in told
+    assert "after 30 s it takes over, as `takeover` allows" in views.waits(TAKEOVER, view)
     assert views.actions(TAKEOVER, change(cut_off(S00), S01, link=link)) == (Promote(S01),)
 
 
@@ -81,7 +81,7 @@ def test_voters_that_came_back_empty_are_gone_and_not_waited_for() -> None:
     for step in views.actions(SPEC, view):
         world.take(step)
     reason = views.blocked(replace(SPEC, formed=True), world.view())
-    assert "2 of 3 primaries are gone for good" in reason.reason
+    assert "2 of 3 primaries are permanently gone" in reason.reason
     assert "takeover: {afterSeconds: " in reason.remedy
 
 
@@ -155,7 +155,7 @@ def test_on_volumes_that_all_came_back_empty_it_is_formed_anew_with_consent_only
             world.take(step)
         world.settle()
     what = views.blocked(spec, world.view())
-    assert "every disk came back empty" in what.reason
+    assert "all its volumes are empty" in what.reason
     assert "allowDataLoss" in what.remedy
     consented = replace(spec, accept_data_loss=True)
     assert len([s for s in views.actions(consented, world.view()) if isinstance(s, AssignSlots)]) == 3
@@ -170,4 +170,4 @@ def test_on_volumes_a_member_that_has_not_answered_may_still_have_its_disk() -> 
         world.take(step)
     world.settle()
     told = views.waits(spec, absent(world.view(), S21))
-    assert "s2-1: wait until it answers: every other member's disk came back empty" in told
+    assert "s2-1: wait until it responds: the volumes of all other members are empty" in told

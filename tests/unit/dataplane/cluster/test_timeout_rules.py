@@ -19,7 +19,7 @@ def test_primaries_that_only_wait_for_the_timeout_get_a_short_one_for_a_moment()
     waiting = change(change(view, S00, state_ok=False), S01, state_ok=False)
     assert views.actions(TIMED, waiting) == (SetNodeTimeout(S00, 500),)
     short = change(waiting, S00, node_timeout_ms=500)
-    assert "s0-0: wait until it calls the cluster's state ok" in views.waits(TIMED, short)
+    assert "s0-0: wait until it reports cluster_state:ok" in views.waits(TIMED, short)
     served = change(view, S00, node_timeout_ms=500)
     assert views.actions(TIMED, served) == (SetNodeTimeout(S00, 15000),)
 
@@ -33,4 +33,4 @@ def test_a_short_timeout_is_put_back_as_soon_as_anything_else_is_the_matter() ->
 
 def test_the_timeout_is_left_alone_where_nobody_said_what_it_is_to_be() -> None:
     view = views.change_all(formed().view(), state_ok=False)
-    assert "calls the cluster's state ok" in views.waits(SPEC, view)
+    assert "reports cluster_state:ok" in views.waits(SPEC, view)

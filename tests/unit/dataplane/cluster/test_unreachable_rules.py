@@ -21,7 +21,7 @@ def test_an_unheard_member_is_waited_for_before_slots_are_given_away(formed_befo
     fresh = views.World(spec).view()
     consenting = replace(spec, accept_data_loss=True)
     at_first, later = absent(fresh, S21, for_s=1.0), absent(fresh, S21, for_s=60.0)
-    assert "s2-1 answers: it may own slots 0-5460" in repr(plan(spec, at_first))
+    assert "s2-1 responds: it may own slots 0-5460" in repr(plan(spec, at_first))
     assert not [step for step in views.actions(spec, at_first) if isinstance(step, AssignSlots)]
     assert (AssignSlots(S00, SPEC.layout[0]) in views.actions(spec, later)) is not formed_before
     assert AssignSlots(S00, SPEC.layout[0], lost=formed_before) in views.actions(consenting, later)
@@ -60,7 +60,7 @@ def test_another_ordinal_is_primary_where_the_first_never_comes() -> None:
 def test_an_unreachable_member_is_waited_for_and_neither_forgotten_nor_replaced(why: Why) -> None:
     for member in (S00, S01):
         told = views.waits(SPEC, views.unreachable(formed().view(), member, why))
-        assert f"{member}: wait until it answers (t-{member}: {why.value})" in told
+        assert f"{member}: wait until it responds (t-{member}: {why.value})" in told
 
 
 @pytest.mark.parametrize("why", [Why.AUTH_FAILED, Why.RIGHT_MISSING])
@@ -81,4 +81,4 @@ def test_a_loading_member_keeps_its_entry_and_a_former_one_of_its_place_goes() -
 def test_a_cut_off_primary_that_the_others_reach_is_waited_for() -> None:
     told = views.waits(SPEC, views.unreachable(formed().view(), S00))
     assert "t-s0-0.headless.test.svc" in told
-    assert "the others reach it" in told
+    assert "the other nodes can reach it" in told

@@ -51,12 +51,12 @@ def test_sentinels_that_do_not_agree_are_not_ready() -> None:
 
 
 def test_a_full_disk_is_not_ready_with_the_reason() -> None:
-    full = change(formed().view(), A, disk_trouble="the append-only file couldn't be written to")
+    full = change(formed().view(), A, disk_trouble="the last AOF write failed")
     found = together(report(replace(SPEC, persistent=True), full), SENTINELS, RIGHT, formed=True)
     assert found.phase is Phase.DEGRADED
     assert found.conditions[0].reason == "WriteFailed"
-    assert "s0-0: the append-only file couldn't be written to" in found.conditions[0].message
-    assert "`persistence.size` can grow" in found.conditions[0].message
+    assert "s0-0: the last AOF write failed" in found.conditions[0].message
+    assert "increase `persistence.size`" in found.conditions[0].message
     assert together(report(SPEC, full), SENTINELS, RIGHT, formed=True).phase is Phase.READY, "there is no volume"
 
 

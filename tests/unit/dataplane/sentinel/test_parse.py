@@ -83,15 +83,15 @@ def test_who_leads_a_failover_names_whom_it_has_promoted(state: str, named: str)
 
 
 def test_what_a_sentinel_may_refuse() -> None:
-    unknown = "the server answered: No such master with that name"
+    unknown = "the server returned an error: No such master with that name"
     told = observe.sentinel_view(AT, [INFO, ID, None, None, None, None, PACE], dict.fromkeys(range(2, 6), unknown))
     assert told.monitored is None
-    few = "the server answered: NOQUORUM 1 usable Sentinels. Not enough"
+    few = "the server returned an error: NOQUORUM 1 usable Sentinels. Not enough"
     assert observe.may_be_refused(5, few)
     assert (
         observe.sentinel_view(AT, [*REPLIES[:5], None, PACE], {5: few}).quorum_told == "1 usable Sentinels. Not enough"
     )
-    assert not observe.may_be_refused(5, "the server answered: something else")
+    assert not observe.may_be_refused(5, "the server returned an error: something else")
     assert not observe.may_be_refused(1, unknown)
 
 

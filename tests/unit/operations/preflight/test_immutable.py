@@ -111,7 +111,7 @@ def test_the_layout_that_it_has_may_be_declared() -> None:
     ("slots", "told"),
     [
         ({"0": "0-16383"}, "1 shards have slots where 3 are declared"),
-        ({"0": "0-1", "1": "2-3", "2": "5-16383"}, "no shard has the slots 4"),
+        ({"0": "0-1", "1": "2-3", "2": "5-16383"}, "slots 4 are not assigned"),
         ({"a": "0-16383"}, "names shards by number"),
     ],
 )
