@@ -261,7 +261,7 @@ def _test_on_running_server(place: Place, declared: Declared) -> bool:
         if tester is not None:
             refusal = _try_on(tester, dialer, declared.live)
     if refusal is not None:
-        raise _refused("a running server refuses", refusal.what, refusal.where)
+        raise _refused("a running server refuses", refusal.cause, refusal.where)
     return tester is not None
 
 
