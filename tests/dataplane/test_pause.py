@@ -72,7 +72,7 @@ def test_killed_after_any_step_the_next_up_ends_it_and_nothing_is_lost(
     Each version, and each of resuming and reverting, therefore covers every step.
     """
     # There are no agents here to reconnect members that restart with new addresses, so shorten the wait for that.
-    monkeypatch.setattr(pause, "WHOLE_S", 2.0)
+    monkeypatch.setattr(pause, "SYNC_TIMEOUT_S", 2.0)
     killer = Killer()
     for module, names in WRITES.items():
         for name in names:

@@ -1,40 +1,60 @@
-"""Scale-in of a cluster: moves primaries off departing Pods, checks capacity and guards shard deletion."""
+"""Scale-in: the steps and checks before replicas, Sentinels or shards are removed.
+
+`Preflight` runs them while all Pods still exist, and `ShardGuard` makes the last check before a shard is deleted.
+"""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
+from typing import Protocol
 
 from valkeyctl.dataplane.cluster.capacity import CapacityCheck
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.reconcile import converge
 from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_retreat
-from valkeyctl.dataplane.errors import Blocked, DeadlineExceeded, ValkeyctlError
+from valkeyctl.dataplane.errors import Blocked, DeadlineExceeded, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import Member, Spec, member_of_host, one_line
+from valkeyctl.dataplane.plan import Done, Plan, Round
 from valkeyctl.dataplane.progress import Progress
+from valkeyctl.dataplane.replication.apply import converge as converge_group
+from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
+from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
+from valkeyctl.dataplane.replication.plan import Action, plan
+from valkeyctl.dataplane.sentinel.model import Sentinel, sentinel
 from valkeyctl.dataplane.slots import EMPTY, Layout, SlotSet, planned_layout, union
-from valkeyctl.dataplane.steps import counted
+from valkeyctl.dataplane.steps import Wait, counted
 from valkeyctl.dataplane.view import JobState, NodeView, Role, View
 from valkeyctl.kube.client import Api
-from valkeyctl.kube.discovery import Directory
+from valkeyctl.kube.desired_state import Members, SentinelConfig, read_desired_state, write_desired_state
+from valkeyctl.kube.discovery import Directory, SentinelDirectory
+from valkeyctl.kube.endpointslices import Wanted, write_endpoints
+from valkeyctl.kube.errors import KubeError
 from valkeyctl.kube.labels import status_name, workload_name
+from valkeyctl.kube.pods import decided_by
 from valkeyctl.kube.portforward import dialer_for
+from valkeyctl.kube.replication import side_of
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.status import InstanceStatus, read_status
-from valkeyctl.operations.drift import present, sizes_of
+from valkeyctl.operations.drift import LiveCluster, present, sizes_of
+from valkeyctl.operations.pause import holds_data
 from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import WRITE_PATIENCE_S, Place
+from valkeyctl.operations.replication.drift import LiveGroup, standing
 from valkeyctl.operations.rollout import EXTRA_SWITCHOVER_S
+from valkeyctl.operations.rollout_plan import describe_switchover, heir_of
 from valkeyctl.operations.session import api_of, hold_for_up
+from valkeyctl.operations.switchover import Decide, FailoverMode, SentinelMode, SwitchoverContext, agree, informed_of
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Removing replicas: switch each departing primary over to a remaining member while all Pods still run.
 
-WITHIN_S = 60.0
+SCALE_IN_TIMEOUT_S = 60.0
 """Seconds allowed for a remaining member to synchronize and become primary. On timeout, no replica is removed."""
-REPLICA_SCALE_IN_PATIENCE_S = 20.0
+_API_RETRY_S = 20.0
+"""Seconds for which requests are retried while the API server is unavailable."""
 
 
 @dataclass(frozen=True)
@@ -44,6 +64,7 @@ class ReplicaScaleIn:
     replicas: int
     port: int = 6379
     credentials: Mapping[str, str | None] | None = None
+    is_cluster: bool = True
 
 
 def members_that_go(place: Place, replicas: int, *, patience_s: float = 0.0) -> Sequence[Member]:
@@ -60,59 +81,254 @@ def members_that_go(place: Place, replicas: int, *, patience_s: float = 0.0) -> 
     return [Member(shard, ordinal) for shard, size in enumerate(sizes) for ordinal in range(1 + replicas, size)]
 
 
-def roles_that_move(place: Place, declared: ReplicaScaleIn) -> list[str]:
-    """Return a preview line for each primary on a departing member, or none if the cluster cannot be observed."""
+def roles_that_move(place: Place, desired: ReplicaScaleIn) -> list[str]:
+    """Return a preview line for each primary on a departing member, or none if the instance cannot be observed."""
     with suppress(ValkeyctlError):
-        cluster = present(place, port=declared.port, credentials=declared.credentials)
-        if cluster is not None:
-            owners = leaving_primaries(cluster.spec, cluster.look(), keep=1 + declared.replicas)
-            return [f"move the role of {owner.member}, a primary, to a member that stays" for owner in owners]
+        if (instance := _connect(place, desired)) is not None:
+            return [describe_switchover(primary, target) for primary, target in instance.switchovers().items()]
     return []
 
 
-def retreat(place: Place, declared: ReplicaScaleIn, engine: Engine, tell: Callable[[str], None]) -> None:
+def retreat(place: Place, desired: ReplicaScaleIn, engine: Engine, tell: Callable[[str], None]) -> None:
     """Switch over all primaries on departing members, under the instance's Lease. Idempotent.
 
     Raises Blocked if no remaining member can take over in time, and LeaseHeld, Interrupted or KubeError.
     """
-    cluster = present(
-        place, port=declared.port, credentials=declared.credentials, patience_s=REPLICA_SCALE_IN_PATIENCE_S
-    )
-    if cluster is None:
+    instance = _connect(place, desired, api_retry_s=_API_RETRY_S)
+    if instance is None:
         return
-    keep = 1 + declared.replicas
+    with _under_lease(instance.api, place, engine, tell) as context:
+        try:
+            instance.move_primaries(context)
+        except DeadlineExceeded as error:
+            raise _scale_in_blocked(place, desired.replicas, error.pending) from error
 
-    def progress(now: Progress) -> None:
-        for step in now.new:
-            engine.info(step.message)
-        tell(now.text)
 
-    with hold_for_up(cluster.api, place, engine, tell) as lease:
-        # Switchovers run sequentially, and after a rollout every shard may need one.
-        moving = leaving_primaries(cluster.spec, cluster.look(), keep=keep)
-        within_s = WITHIN_S + max(0, len(moving) - 1) * EXTRA_SWITCHOVER_S
+def _scale_in_blocked(place: Place, replicas: int, cause: str) -> Blocked:
+    return Blocked(
+        "cannot move the primary off the departing Pods, so no replica was removed",
+        where=place.instance,
+        cause=cause,
+        remedy=f"Restore the previous `replicas`, run `pulumi up` until the instance is Ready, then set "
+        f"`replicas: {replicas}`.",
+    )
+
+
+@dataclass(frozen=True)
+class _Context:
+    """The callbacks of a step that holds the instance's Lease. `may_go_on` raises if the step must stop."""
+
+    engine: Engine
+    show_progress: Callable[[str], None]
+    may_go_on: Callable[[], None]
+
+    def progress(self, report: Progress) -> None:
+        for step in report.new:
+            self.engine.info(step.message)
+        if not report.ready:  # Ready would mislead here: these loops do not reconcile the desired state.
+            self.show_progress(report.text)
+
+
+@contextmanager
+def _under_lease(api: Api, place: Place, engine: Engine, show_progress: Callable[[str], None]) -> Iterator[_Context]:
+    with hold_for_up(api, place, engine, show_progress) as lease:
 
         def may_go_on() -> None:
             engine.require()
             lease.check()
 
-        try:
-            converge(
-                cluster.spec,
-                cluster.directory,
-                cluster.dialer,
-                deadline_s=within_s,
-                progress=progress,
-                may_go_on=may_go_on,
-                decide=lambda spec, view: plan_retreat(spec, view, keep=keep),
+        yield _Context(engine, show_progress, may_go_on)
+
+
+class _ScaleInTopology(Protocol):
+    """The topology-specific part of removing replicas."""
+
+    @property
+    def api(self) -> Api:
+        """Return the Kubernetes client."""
+        ...
+
+    def switchovers(self) -> Mapping[Member, Member | None]:
+        """Return each primary on a departing member, with its successor if that is known already. Read-only."""
+        ...
+
+    def move_primaries(self, context: _Context) -> None:
+        """Switch over until every primary is a remaining member. Raises DeadlineExceeded or Blocked."""
+        ...
+
+
+def _connect(place: Place, desired: ReplicaScaleIn, *, api_retry_s: float = 0.0) -> _ScaleInTopology | None:
+    """Return the existing instance, or None if it has no StatefulSet."""
+    keep = 1 + desired.replicas
+    if desired.is_cluster:
+        cluster = present(place, port=desired.port, credentials=desired.credentials, patience_s=api_retry_s)
+        return cluster and _ClusterScaleIn(cluster.api, cluster, keep)
+    group = standing(place, port=desired.port, credentials=desired.credentials, patience_s=api_retry_s)
+    return group and _GroupScaleIn(group.api, group, keep)
+
+
+@dataclass(frozen=True)
+class _ClusterScaleIn:
+    """The `_ScaleInTopology` of a cluster. The first `keep` members of each shard remain."""
+
+    api: Api
+    cluster: LiveCluster
+    keep: int
+
+    def switchovers(self) -> Mapping[Member, Member | None]:
+        primaries = leaving_primaries(self.cluster.spec, self.cluster.look(), keep=self.keep)
+        return dict.fromkeys(primary.member for primary in primaries)
+
+    def move_primaries(self, context: _Context) -> None:
+        converge(
+            self.cluster.spec,
+            self.cluster.directory,
+            self.cluster.dialer,
+            # Switchovers run sequentially, and after a rollout every shard may need one.
+            deadline_s=SCALE_IN_TIMEOUT_S + max(0, len(self.switchovers()) - 1) * EXTRA_SWITCHOVER_S,
+            progress=context.progress,
+            may_go_on=context.may_go_on,
+            decide=lambda spec, view: plan_retreat(spec, view, keep=self.keep),
+        )
+
+
+@dataclass(frozen=True)
+class _GroupScaleIn:
+    """The `_ScaleInTopology` of a replication group. The first `keep` members remain."""
+
+    api: Api
+    group: LiveGroup
+    keep: int
+
+    def switchovers(self) -> Mapping[Member, Member | None]:
+        observed = self.group.look()
+        state = ReplicationState(observed.spec, observed.view)
+        primary = decide_primary(state).primary
+        if primary is None or primary.member.ordinal < self.keep:
+            return {}
+        return {primary.member: heir_of(state, primary, among=observed.spec.members[: self.keep])}
+
+    def move_primaries(self, context: _Context) -> None:
+        group = self.group
+        with ExitStack() as stack:
+            mode = group.authority(stack)
+            view = _switchover_context(group, mode, context).converge(
+                lambda spec, view: plan_group_scale_in(spec, view, keep=self.keep)
             )
-        except DeadlineExceeded as error:
-            raise Blocked(
-                f"replicas can't be taken out now, and none was: {error.pending}",
-                where=place.instance,
-                remedy=f"Bring the instance into order with its present replicas first, then declare "
-                f"{declared.replicas}.",
-            ) from error
+            state = ReplicationState(mode.informed(group.spec), view)
+            primary = decide_primary(state).primary
+            if primary is None or primary.member.ordinal < self.keep:
+                return
+            # A member whose agent runs another failover mode would not accept the role.
+            agent_modes = decided_by(group.directory)
+            remaining = group.spec.members[: self.keep]
+            eligible = [member for member in remaining if agent_modes.get(member) == agent_modes.get(primary.member)]
+            target = heir_of(state, primary, among=eligible)
+            if target is None:
+                cause = f"a change of `architecture` has not reached all Pods, so none can succeed {primary.member}"
+                raise _scale_in_blocked(group.place, self.keep - 1, cause)
+            mode.hand_over(target, primary.member, _switchover_context(group, mode, context))
+
+
+def plan_group_scale_in(spec: ReplicationSpec, view: ReplicationView, *, keep: int) -> Plan[Action]:
+    """Return Done if the primary is among the first `keep` members, or one of those can be promoted now. Pure.
+
+    `spec` includes the members being removed. An unknown primary is awaited, because it may be one of them. Once it is
+    known, the plan includes the repairs that attach replicas to it, because the Lease keeps the agents from doing so.
+    """
+    state = ReplicationState(spec, view)
+    primary = decide_primary(state).primary
+    if primary is None:
+        return Round((), (Wait(Member(0, 0), "exactly one primary is reachable: it may be a departing member"),))
+    remaining = spec.members[:keep]
+    if primary.member in remaining or heir_of(state, primary, among=remaining) is not None:
+        return Done()
+    repairs = plan(spec, view)
+    condition = f"it is in sync with the departing primary {primary.member}"
+    return Round(
+        repairs.actions if isinstance(repairs, Round) else (),
+        tuple(Wait(member, condition, WaitReason.REPLICA_SYNC) for member in remaining),
+    )
+
+
+def _switchover_context(group: LiveGroup, mode: FailoverMode, context: _Context) -> SwitchoverContext:
+    """Return the callbacks that let `mode` act on an existing group, for `SCALE_IN_TIMEOUT_S` seconds from now."""
+
+    def reconcile(decide: Decide, at_most_s: float = float("inf"), *, wanted: Member | None = None) -> ReplicationView:
+        return converge_group(
+            group.spec if wanted is None else replace(group.spec, primary=wanted.ordinal),
+            group.directory,
+            group.dialer,
+            deadline_s=min(at_most_s, SCALE_IN_TIMEOUT_S),
+            progress=context.progress,
+            may_go_on=context.may_go_on,
+            decide=lambda spec, view: mode.admit(decide(informed_of(view, mode, spec), view)),
+        )
+
+    def route_writes_to(primary: Member) -> None:
+        with suppress(KubeError):  # The agents also write the EndpointSlices.
+            if (endpoint := group.directory().get(primary)) is not None:
+                write_endpoints(group.api, group.place.namespace, group.place.instance, Wanted(rw=(endpoint,)))
+
+    return SwitchoverContext(
+        reconcile,
+        context.may_go_on,
+        context.progress,
+        lambda step: context.engine.info(step.message),
+        route_writes_to,
+        time.monotonic() + SCALE_IN_TIMEOUT_S,
+    )
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Removing Sentinels from an instance's own set.
+
+
+def sentinels_that_change(watch: SentinelConfig | None, place: Place) -> str:
+    """Return a preview line if the number of the instance's own Sentinels changes, otherwise ""."""
+    with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
+        existing = _own_sentinels(watch, place)
+        if watch is None or not existing:
+            return ""
+        if departing := [member for member in existing if member.ordinal >= watch.replicas]:
+            return f"remove Sentinels: {', '.join(map(str, departing))}"
+        if added := [member for member in map(sentinel, range(watch.replicas)) if member not in existing]:
+            return f"add Sentinels: {', '.join(map(str, added))}"
+    return ""
+
+
+def _own_sentinels(watch: SentinelConfig | None, place: Place) -> Collection[Sentinel]:
+    """Return the existing Sentinels of the instance's own set."""
+    if watch is None or not watch.own or not watch.set_name:
+        return ()
+    return SentinelDirectory(api_of(place), place.namespace, watch.set_name, watch.port).there()
+
+
+def release_sentinels(
+    watch: SentinelConfig, place: Place, desired: ReplicaScaleIn, engine: Engine, tell: Callable[[str], None]
+) -> None:
+    """Make departing Sentinels stop monitoring, and the remaining ones forget them. Idempotent.
+
+    The agents receive the smaller set first, so that they do not register the group with those Sentinels again. Raises
+    LeaseHeld, Blocked, DeadlineExceeded, Interrupted or KubeError.
+    """
+    if all(member.ordinal < watch.replicas for member in _own_sentinels(watch, place)):
+        return
+    group = standing(place, port=desired.port, credentials=desired.credentials, patience_s=_API_RETRY_S)
+    if group is None or not holds_data(group.api, place):
+        return
+    members = Members(place.namespace, place.instance, len(group.spec.members) - 1, desired.port)
+    with _under_lease(group.api, place, engine, tell) as context, ExitStack() as stack:
+        published = read_desired_state(group.api, place.namespace, place.instance)
+        if published is not None and published.replication is not None and published.watch is not None:
+            remaining = replace(published.replication, sentinel=watch)
+            write_desired_state(
+                group.api, place.namespace, replace(published, owner=place.owner, replication=remaining)
+            )
+        side = side_of(watch, members, group.api, place.transport, group.credentials)
+        mode = replace(group, side=side).authority(stack)
+        if isinstance(mode, SentinelMode):
+            agree(mode, _switchover_context(group, mode, context))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -134,40 +350,42 @@ class ShardScaleIn:
     credentials: Mapping[str, str | None] | None = None
 
 
-def refuse_too_few(place: Place, declared: ShardScaleIn, engine: Engine, *, patience_s: float) -> None:
+def refuse_too_few(place: Place, desired: ShardScaleIn, engine: Engine, *, patience_s: float) -> None:
     """Raise Blocked if the slots of the shards being removed do not fit into the remaining shards. Read-only.
 
     A return to the shard count of the last successful update is always allowed, so that an unfinished update can be
     reverted. Also raises SecretMissing or another KubeError.
     """
     api = api_of(place, patience_s=patience_s)
-    leaving = Directory(api, place.namespace, place.instance, declared.port).beyond(declared.shards)
+    leaving = Directory(api, place.namespace, place.instance, desired.port).beyond(desired.shards)
     status = read_status(api, place.namespace, place.instance) if leaving else None
     # The count is 0 if no `up` has finished since the status was created; `SlotAssignment` then checks the capacity.
-    if status is None or not status.formed or status.shards in (0, declared.shards):
+    if status is None or not status.formed or status.shards in (0, desired.shards):
         return
-    cluster = present(place, port=declared.port, credentials=declared.credentials, patience_s=patience_s)
+    cluster = present(place, port=desired.port, credentials=desired.credentials, patience_s=patience_s)
     if cluster is None:
         return
     spec = Spec(
         place.instance,
-        declared.shards,
-        declared.replicas,
-        declared.slots or planned_layout(declared.shards),
-        explicit=declared.slots is not None,
+        desired.shards,
+        desired.replicas,
+        desired.slots or planned_layout(desired.shards),
+        explicit=desired.slots is not None,
         formed=True,
         leaving=leaving,
     )
     try:
-        CapacityCheck(cluster.dialer, declared.settings, engine.warn).survey(
+        CapacityCheck(cluster.dialer, desired.settings, engine.warn).survey(
             spec, observe(spec, cluster.directory(), cluster.dialer)
         )
     except Blocked as error:
-        raise Blocked(f"no shard was taken out: {error.problem}", where=place.instance, remedy=error.remedy) from error
+        raise Blocked(
+            "cannot scale in, so no shard was removed", where=place.instance, cause=error.problem, remedy=error.remedy
+        ) from error
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The deletion guard of a shard's StatefulSet. `objection` is the pure decision, and `require_release` applies it.
+# The deletion guard of a shard's StatefulSet. `deletion_blocker` decides, and `require_release` enforces it.
 
 RELEASE_TIMEOUT_S = 30.0
 """Seconds to retry while only unreachable members block a deletion. A server may be busy or restarting."""
@@ -179,46 +397,46 @@ class ShardStillNeeded(ValkeyctlError):  # noqa: N818 - named after the event
 
 
 @dataclass(frozen=True)
-class ShardFacts:
+class ShardState:
     """The observed state of a shard that is about to be deleted.
 
     Attributes:
-        answered: The shard's reachable nodes.
-        silent: The shard's unreachable members.
+        reachable: The shard's reachable nodes.
+        unreachable: The shard's unreachable members.
         exists: Whether the shard's StatefulSet exists.
-        replaced: Whether the nodes of other shards report that they own every slot, attribute no slot to this shard,
-            and migrate slots only among themselves.
-        moving: The slots migrating to or from the reachable nodes, as reported by either end.
+        others_own_all_slots: Whether the nodes of other shards report that they own every slot, attribute no slot to
+            this shard, and migrate slots only among themselves.
+        migrating_slots: The slots migrating to or from the reachable nodes, as reported by either end.
         paused: Whether the instance is paused.
-        awaited: The unreachable slot owners in other shards.
-        said_to_own: Whether another node lists one of the unreachable members as a slot owner.
+        unreachable_owners: The unreachable slot owners in other shards.
+        listed_as_owner: Whether another node lists one of the unreachable members as a slot owner.
     """
 
-    answered: Mapping[Member, NodeView]
-    silent: tuple[Member, ...] = ()
+    reachable: Mapping[Member, NodeView]
+    unreachable: tuple[Member, ...] = ()
     exists: bool = True
-    replaced: bool = False
-    moving: SlotSet = EMPTY
+    others_own_all_slots: bool = False
+    migrating_slots: SlotSet = EMPTY
     paused: bool = False
-    awaited: tuple[Member, ...] = ()
-    said_to_own: bool = False
+    unreachable_owners: tuple[Member, ...] = ()
+    listed_as_owner: bool = False
 
     @property
-    def in_doubt(self) -> bool:
+    def inconclusive(self) -> bool:
         """Return whether a retry may help: no data is known to be there, but a missing reply prevents proof."""
         return (
             self.exists
-            and bool(self.silent)
-            and not (self.replaced or self.paused or self.said_to_own or _describe_data(self))
+            and bool(self.unreachable)
+            and not (self.others_own_all_slots or self.paused or self.listed_as_owner or _describe_data(self))
         )
 
     @property
-    def has_left(self) -> bool:
+    def is_drained(self) -> bool:
         """Return whether the shard is fully drained: every member is reachable, empty and has no peers."""
-        return not self.silent and all(node.is_empty and not node.peers for node in self.answered.values())
+        return not self.unreachable and all(node.is_empty and not node.peers for node in self.reachable.values())
 
 
-def decides_status(status: InstanceStatus | None) -> bool:
+def status_permits_deletion(status: InstanceStatus | None) -> bool:
     """Return whether the status alone permits the deletion. Pure.
 
     It does if the status is missing, the instance is being destroyed, or no update has ever finished. In the last case
@@ -227,7 +445,7 @@ def decides_status(status: InstanceStatus | None) -> bool:
     return status is None or status.destroying or not status.finished
 
 
-def objection(shard: int, facts: ShardFacts) -> str:
+def deletion_blocker(shard: int, state: ShardState) -> str:
     """Return the reason why the shard must not be deleted, or "" if it may be. Pure.
 
     A shard holds data while it owns slots, and also while it imports them: in a key-by-key migration, the source
@@ -235,18 +453,18 @@ def objection(shard: int, facts: ShardFacts) -> str:
     unless other shards own all slots and migrate none to it. That exception keeps a Pod that cannot start from blocking
     the deletion.
     """
-    if not facts.exists:
+    if not state.exists:
         return ""
-    if data := _describe_data(facts):
+    if data := _describe_data(state):
         return f"shard s{shard} still holds data: {data}"
-    if facts.silent and not facts.replaced:
-        if facts.paused:
-            return (
-                f"shard s{shard} may still hold data: the instance is paused, and what is on its volumes can't be asked"
-            )
-        awaited = facts.awaited if facts.in_doubt else ()
-        detail = f", nor did {_join_members(awaited)}, to say whose the slots are" if awaited else ""
-        return f"shard s{shard} may still hold data: {_join_members(facts.silent)} did not answer{detail}"
+    if state.unreachable and not state.others_own_all_slots:
+        if state.paused:
+            return f"shard s{shard} may still hold data: the instance is paused, so its volumes cannot be checked"
+        unreachable_owners = state.unreachable_owners if state.inconclusive else ()
+        detail = (
+            f", and neither did the other slot owners {_join_members(unreachable_owners)}" if unreachable_owners else ""
+        )
+        return f"shard s{shard} may still hold data: {_join_members(state.unreachable)} did not respond{detail}"
     return ""
 
 
@@ -254,13 +472,13 @@ def _join_members(members: Collection[Member]) -> str:
     return one_line(", ".join(map(str, members)), 80)
 
 
-def _describe_data(facts: ShardFacts) -> str:
+def _describe_data(state: ShardState) -> str:
     """Describe the slots or keys that the reachable nodes hold or are importing, or return "" if there are none."""
-    nodes = facts.answered.items()
+    nodes = state.reachable.items()
     if owned := ", ".join(f"{member} owns {len(node.slots)} slots" for member, node in nodes if node.slots):
         return owned
-    if facts.moving:
-        return f"it is being given {counted(facts.moving)}"
+    if state.migrating_slots:
+        return f"it is importing {counted(state.migrating_slots)}"
     primaries = [(member, node) for member, node in nodes if node.role is Role.PRIMARY]
     return ", ".join(f"{member} holds {node.keys} keys" for member, node in primaries if node.keys)
 
@@ -287,20 +505,20 @@ def require_release(
     `waiting`.
     """
     api, until = api_of(place, patience_s=min(patience_s, WRITE_PATIENCE_S)), time.monotonic() + patience_s
-    while not decides_status(status := read_status(api, place.namespace, place.instance)):
-        facts = _gather_facts(api, place, shard, credentials, status)
-        reason = objection(shard, facts)
+    while not status_permits_deletion(status := read_status(api, place.namespace, place.instance)):
+        state = _observe_shard(api, place, shard, credentials, status)
+        reason = deletion_blocker(shard, state)
         if not reason:
             return
-        if not facts.in_doubt or time.monotonic() >= until:
+        if not state.inconclusive or time.monotonic() >= until:
             raise _refusal(place, shard, reason)
-        waiting(f"{reason}; asking again for up to {patience_s:g} s")
+        waiting(f"{reason}; retrying for up to {patience_s:g} s")
         time.sleep(_RETRY_INTERVAL_S)
 
 
-def _gather_facts(
+def _observe_shard(
     api: Api, place: Place, shard: int, credentials: Mapping[str, str | None] | None, status: InstanceStatus | None
-) -> ShardFacts:
+) -> ShardState:
     directory = Directory(api, place.namespace, place.instance, _port(status))
     replica_counts = {
         str(workload["metadata"]["name"]): int(workload["spec"].get("replicas") or 0)
@@ -308,7 +526,7 @@ def _gather_facts(
     }
     name = workload_name(place.instance, shard)
     if name not in replica_counts:
-        return ShardFacts({}, exists=False)
+        return ShardState({}, exists=False)
     pods = [member for member in map(directory.member_of, directory.pods()) if member is not None]
     shard_members = {member for member in pods if member.shard == shard}
     # Count at least one member even if no Pod exists, because the content of the volumes is then unknown.
@@ -316,44 +534,45 @@ def _gather_facts(
     resolved = read_credentials(api, place.namespace, credentials, instance=place.instance)
     dialer = dialer_for(place.transport, api, place.namespace, resolved)
     endpoints = directory()
-    spec = _spec(place.instance, [*pods, *shard_members])
+    spec = _observation_spec(place.instance, [*pods, *shard_members])
     shard_endpoints = {member: endpoint for member, endpoint in endpoints.items() if member.shard == shard}
-    facts = facts_of(shard, shard_members, observe(spec, shard_endpoints, dialer))
-    if not facts.has_left:
+    state = shard_state_of(shard, shard_members, observe(spec, shard_endpoints, dialer))
+    if not state.is_drained:
         # Also query the other shards for the slots that they own and migrate.
-        facts = facts_of(shard, shard_members, observe(spec, endpoints, dialer))
-    return replace(facts, paused=bool(status and status.declared and status.declared.paused))
+        state = shard_state_of(shard, shard_members, observe(spec, endpoints, dialer))
+    return replace(state, paused=bool(status and status.declared and status.declared.paused))
 
 
-def _refusal(place: Place, shard: int, told: str) -> ShardStillNeeded:
+def _refusal(place: Place, shard: int, reason: str) -> ShardStillNeeded:
     return ShardStillNeeded(
-        told,
+        "refusing to delete the StatefulSet",
+        cause=reason,
         where=f"{place.namespace}/{workload_name(place.instance, shard)}",
-        remedy="Run `pulumi up` until the cluster is Ready and this shard is empty. To give the whole instance up "
-        f"with its data: kubectl -n {place.namespace} patch configmap {status_name(place.instance)} --type merge "
-        """-p '{"data":{"destroying":"true"}}' and run it again.""",
+        remedy="Run `pulumi up` until the cluster is Ready and this shard is empty. To delete the whole instance "
+        f"with its data, run `kubectl -n {place.namespace} patch configmap {status_name(place.instance)} --type merge "
+        """-p '{"data":{"destroying":"true"}}'` and retry.""",
     )
 
 
-def facts_of(shard: int, mine: Collection[Member], view: View) -> ShardFacts:
-    """Derive a shard's facts from an observation. `mine` are the shard's members. Pure."""
-    answered = {member: node for member, node in view.nodes.items() if member.shard == shard}
-    silent = tuple(member for member in sorted(mine) if member not in answered)
-    ids = {node.node_id for node in answered.values()}
-    moving = union(
+def shard_state_of(shard: int, members: Collection[Member], view: View) -> ShardState:
+    """Derive a shard's state from an observation. `members` are the shard's members. Pure."""
+    reachable = {member: node for member, node in view.nodes.items() if member.shard == shard}
+    unreachable = tuple(member for member in sorted(members) if member not in reachable)
+    ids = {node.node_id for node in reachable.values()}
+    migrating_slots = union(
         slots
         for member, node in view.nodes.items()
         for other, slots in _migrating_slots(node).items()
         if member.shard == shard or other in ids
     )
     owners = _unreachable_owners(view)
-    return ShardFacts(
-        answered,
-        silent,
-        replaced=_others_own_all_slots(shard, view),
-        moving=moving,
-        said_to_own=any(member.shard == shard for member in owners),
-        awaited=tuple(sorted(member for member in owners if member.shard != shard)),
+    return ShardState(
+        reachable,
+        unreachable,
+        others_own_all_slots=_others_own_all_slots(shard, view),
+        migrating_slots=migrating_slots,
+        listed_as_owner=any(member.shard == shard for member in owners),
+        unreachable_owners=tuple(sorted(member for member in owners if member.shard != shard)),
     )
 
 
@@ -381,7 +600,7 @@ def _others_own_all_slots(shard: int, view: View) -> bool:
     return owned == SlotSet.all() and referenced_ids <= ids
 
 
-def _spec(instance: str, members: Collection[Member]) -> Spec:
+def _observation_spec(instance: str, members: Collection[Member]) -> Spec:
     """Return a placeholder Spec that makes `observe` query these members. It is never used for planning."""
     return Spec(instance, 1, 0, planned_layout(1), leaving=tuple(sorted({*members} - {Member(0, 0)})))
 

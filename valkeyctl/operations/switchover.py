@@ -11,7 +11,7 @@ from typing import Protocol
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Dialer
 from valkeyctl.dataplane.errors import WaitReason
-from valkeyctl.dataplane.model import Endpoint, Member
+from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.plan import Done, Plan, Round
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.progress import Progress
@@ -52,13 +52,13 @@ from valkeyctl.operations.props import Declaration, Place
 # Each mode passes its decision to the planner, prevents promotions that bypass it, and has its own switchover
 # procedure.
 
-DECISION_S = 0.5
+_DECISION_CACHE_S = 0.5
 """Maximum age in seconds of a cached decision on the primary."""
 HANDOVER_S = 60.0
 """Timeout in seconds for a switchover."""
-UNLED_TERMS = 3
+STALLED_LEASE_DURATIONS = 3
 """Lease durations for which the primary may stay undecided before the update explains the wait or intervenes."""
-TOLD_S = 15.0
+_ANNOUNCE_TIMEOUT_S = 15.0
 """Seconds to wait for the Sentinels to monitor a primary that was promoted without them."""
 _POLL_S = 0.2
 
@@ -111,17 +111,17 @@ class FailoverMode(Protocol):
     recorded: int | None
 
     def informed(self, spec: ReplicationSpec, *, anew: bool = False) -> ReplicationSpec:
-        """Return `spec` with the mode's decision on the primary, cached for up to `DECISION_S` seconds.
+        """Return `spec` with the mode's decision on the primary, cached for up to `_DECISION_CACHE_S` seconds.
 
         `anew` bypasses the cache, and names no primary while the Sentinels are still deciding. Raises KubeError.
         """
         ...
 
-    def admit(self, what: Plan[Action]) -> Plan[Action]:
+    def admit(self, planned: Plan[Action]) -> Plan[Action]:
         """Adapt the plan to the failover mode, e.g. replace `Promote` with assigning the Lease. Raises KubeError."""
         ...
 
-    def hand_over(self, to: Member, now: Member, means: SwitchoverContext) -> None:
+    def hand_over(self, to: Member, now: Member, context: SwitchoverContext) -> None:
         """Switch the primary over from `now` to `to`, and return when `now` is no longer primary.
 
         Raises Blocked, DeadlineExceeded, KubeError, or the errors of `may_go_on`.
@@ -129,15 +129,15 @@ class FailoverMode(Protocol):
         ...
 
 
-def informed_of(view: ReplicationView, authority: FailoverMode, spec: ReplicationSpec) -> ReplicationSpec:
+def informed_of(view: ReplicationView, mode: FailoverMode, spec: ReplicationSpec) -> ReplicationSpec:
     """Return `spec` with a decision on the primary that is fresh enough to change roles in `view`.
 
     If two servers report the primary role, one may have been promoted after the cached decision was read. Acting on the
     cache would demote it and lose its writes, so the decision is read again. Raises KubeError.
     """
-    current = authority.informed(spec)
+    current = mode.informed(spec)
     if current.decided_elsewhere and len(ReplicationState(current, view).claimants) > 1:
-        return authority.informed(spec, anew=True)
+        return mode.informed(spec, anew=True)
     return current
 
 
@@ -151,15 +151,15 @@ class ManualMode:
         """Return `spec` with the recorded primary."""
         return replace(spec, last_primary=self.recorded)
 
-    def admit(self, what: Plan[Action]) -> Plan[Action]:
+    def admit(self, planned: Plan[Action]) -> Plan[Action]:
         """Return the plan unchanged."""
-        return what
+        return planned
 
-    def hand_over(self, to: Member, now: Member, means: SwitchoverContext) -> None:
+    def hand_over(self, to: Member, now: Member, context: SwitchoverContext) -> None:
         """Switch over with the server's `FAILOVER` command."""
-        means.converge(until_moved(to, now), HANDOVER_S, wanted=to)
+        context.converge(_until_switched(to, now), HANDOVER_S, wanted=to)
         self.recorded = to.ordinal
-        means.moved(to)
+        context.moved(to)
 
 
 @dataclass
@@ -176,62 +176,62 @@ class LeaseMode:
     members: Sequence[Member]
     recorded: int | None = None
     _holder: Member | None = None
-    _wish: Member | None = None
-    _settled: bool = True
-    _term_s: float = DEFAULT_DURATION_S
-    _may_lose: bool = False
+    _requested: Member | None = None
+    _yield_finished: bool = True
+    _lease_duration_s: float = DEFAULT_DURATION_S
+    _accepts_data_loss: bool = False
     _persistent: bool = False
-    _unled_since: float | None = None
-    _version: str = ""
+    _undecided_since: float | None = None
+    _resource_version: str = ""
     _written_at: float = field(default=float("-inf"))
-    _asked_at: float = field(default=float("-inf"))
+    _read_at: float = field(default=float("-inf"))
 
     def informed(self, spec: ReplicationSpec, *, anew: bool = False) -> ReplicationSpec:
         """Return `spec` with the Lease holder as the decision on the primary."""
-        self._may_lose, self._persistent = spec.accept_data_loss, spec.persistent
-        if anew or time.monotonic() - self._asked_at >= DECISION_S:
-            self._ask()
+        self._accepts_data_loss, self._persistent = spec.accept_data_loss, spec.persistent
+        if anew or time.monotonic() - self._read_at >= _DECISION_CACHE_S:
+            self._read_lease()
         return by_holder(spec, self._holder, self.recorded)
 
-    def admit(self, what: Plan[Action]) -> Plan[Action]:
+    def admit(self, planned: Plan[Action]) -> Plan[Action]:
         """Replace a `Promote` step with appointing that member as the Lease holder."""
-        if not isinstance(what, Round):
-            return what
-        promoted = [step.member for step in what.actions if isinstance(step, Promote)]
+        if not isinstance(planned, Round):
+            return planned
+        promoted = [step.member for step in planned.actions if isinstance(step, Promote)]
         if not promoted:
-            return self._resolve_stalled_election(what)
+            return self._resolve_stalled_election(planned)
         place = self.place
-        self._free()
+        self._vacate_if_abandoned()
         if self._holder is None and self._ignores_leases(promoted[0]):
-            return what
+            return planned
         appoint(self.api, place.namespace, place.instance, promoted[0], candidates=self.members)
-        self._ask()
-        other_actions = tuple(step for step in what.actions if not isinstance(step, Promote))
-        waits = (*what.waits, *(Wait(member, "its agent has made it the primary") for member in promoted))
-        return Round(other_actions, waits, what.blocked)
+        self._read_lease()
+        other_actions = tuple(step for step in planned.actions if not isinstance(step, Promote))
+        waits = (*planned.waits, *(Wait(member, "its agent has promoted it") for member in promoted))
+        return Round(other_actions, waits, planned.blocked)
 
-    def hand_over(self, to: Member, now: Member, means: SwitchoverContext) -> None:
+    def hand_over(self, to: Member, now: Member, context: SwitchoverContext) -> None:
         """Request the switchover on the Lease, and wait for the holder's agent to perform it."""
-        place, lease = self.place, self._ask()
+        place, lease = self.place, self._read_lease()
         if lease is not None and self._ignores_leases(now):
             vacate(self.api, place.namespace, lease)
-            self._ask()
+            self._read_lease()
         # Switch over directly if the Lease has no holder, or names the target although it is not primary. The latter
         # means that the agents run another failover mode, as after an interrupted topology change.
         if self._holder in (None, to):
-            decide = until_moved(to, now)
-            means.converge(
+            decide = _until_switched(to, now)
+            context.converge(
                 lambda spec, view: decide(replace(spec, decided_elsewhere=False), view), HANDOVER_S, wanted=to
             )
             self.recorded = to.ordinal
-            means.moved(to)
+            context.moved(to)
             return
-        until = time.monotonic() + means.left_s(HANDOVER_S)
+        until = time.monotonic() + context.left_s(HANDOVER_S)
         requested_of: Member | None = None
         # The former holder may accept writes until it has finished yielding.
-        while self._holder != to or not self._settled:
-            means.may_go_on()
-            if self._holder not in (None, to) and self._wish != to:
+        while self._holder != to or not self._yield_finished:
+            context.may_go_on()
+            if self._holder not in (None, to) and self._requested != to:
                 # A change of holder clears the request. Repeat it if another member took over, or if the former holder
                 # took the role back because the target was not ready.
                 requested_of = self._holder
@@ -239,53 +239,60 @@ class LeaseMode:
             if time.monotonic() >= until:
                 drop_wish(self.api, place.namespace, place.instance)
                 raise errors.Blocked(
-                    f"the role didn't move from {requested_of or now} to {to} in {HANDOVER_S:.0f} s",
+                    f"the switchover from {requested_of or now} to {to} did not finish within {HANDOVER_S:.0f} s",
                     where=place.instance,
-                    remedy=f"See what the agent of {requested_of or now} tells: kubectl logs, container agent.",
+                    remedy=f"Check the agent's log: `kubectl -n {place.namespace} logs "
+                    f"{pod_name(place.instance, requested_of or now)} -c agent`.",
                 )
             time.sleep(_POLL_S)
-            self._ask()
-        means.did(CompletedStep(f"{now}: hand the primary's role over to {to}"))
-        means.moved(to)
+            self._read_lease()
+        context.did(CompletedStep(f"switched over from {now} to {to}"))
+        context.moved(to)
 
-    def _resolve_stalled_election(self, what: Round[Action]) -> Round[Action]:
-        """Handle a primary that has been undecided for `UNLED_TERMS` Lease durations.
+    def _resolve_stalled_election(self, planned: Round[Action]) -> Round[Action]:
+        """Handle a primary that has been undecided for `STALLED_LEASE_DURATIONS` Lease durations.
 
         Vacate the Lease or abandon its holder if that is allowed. Otherwise explain the wait in the returned plan.
         """
-        undecided = [wait.member for wait in what.waits if wait.reason is WaitReason.PRIMARY_UNDECIDED]
+        undecided = [wait.member for wait in planned.waits if wait.reason is WaitReason.PRIMARY_UNDECIDED]
         now = time.monotonic()
-        self._unled_since = (self._unled_since or now) if undecided else None
+        self._undecided_since = (self._undecided_since or now) if undecided else None
         holder = self._holder
-        if self._unled_since is None or holder is None or now - self._unled_since < UNLED_TERMS * self._term_s:
-            return what
+        if (
+            self._undecided_since is None
+            or holder is None
+            or now - self._undecided_since < STALLED_LEASE_DURATIONS * self._lease_duration_s
+        ):
+            return planned
         without_lease_mode = [item for item in undecided if self._ignores_leases(item)]
         holder_missing = any(
-            item.member == holder and item.reason is not WaitReason.PRIMARY_UNDECIDED for item in what.waits
+            item.member == holder and item.reason is not WaitReason.PRIMARY_UNDECIDED for item in planned.waits
         )
         # Only the user may abandon a volume that could still come back.
         awaits_volume = self._persistent and holder_missing
         # No plan waits for a member that is being removed, so it is unknown whether such a holder is reachable.
         is_back = not holder_missing and holder in self.members
-        self._free(() if awaits_volume and not self._may_lose else without_lease_mode, is_back=is_back)
+        self._vacate_if_abandoned(
+            () if awaits_volume and not self._accepts_data_loss else without_lease_mode, is_back=is_back
+        )
         if self._holder != holder:
-            self._unled_since = None
-            return what
+            self._undecided_since = None
+            return planned
         # Not while a candidate's agent ignores the Lease: the others would skip it and promote one with less data.
-        if self._may_lose and not without_lease_mode:
+        if self._accepts_data_loss and not without_lease_mode:
             give_up(self.api, self.place.namespace, self.place.instance, holder)
-            self._unled_since = None
-            return what
+            self._undecided_since = None
+            return planned
         reason = (
-            f"{holder} comes back, which may have writes that nobody else has (`allowDataLoss: true` gives those up), "
-            "or an agent takes over: each logs what it waits for"
+            f"{holder} returns or another agent acquires the primary Lease (see the agents' logs); {holder} may have "
+            "unreplicated writes, which `allowDataLoss: true` discards"
         )
         waits = (
-            Wait(item.member, reason) if item.reason is WaitReason.PRIMARY_UNDECIDED else item for item in what.waits
+            Wait(item.member, reason) if item.reason is WaitReason.PRIMARY_UNDECIDED else item for item in planned.waits
         )
-        return replace(what, waits=tuple(waits))
+        return replace(planned, waits=tuple(waits))
 
-    def _free(self, ignoring: Sequence[Member] = (), *, is_back: bool = False) -> None:
+    def _vacate_if_abandoned(self, ignoring: Sequence[Member] = (), *, is_back: bool = False) -> None:
         """Vacate the Lease if no other member would ever acquire it, so that the update chooses the primary again.
 
         This applies in three cases:
@@ -296,17 +303,17 @@ class LeaseMode:
           candidates also cannot keep the holder writable in failsafe mode. A holder that is the only candidate does not
           need them for that, so it must be reachable again as a replica (`is_back`).
         """
-        lease = self._ask()
+        lease = self._read_lease()
         if lease is None or lease.holder is None:
             return
         holder = lease.holder.member
-        is_lost = self._may_lose and lease.candidates <= {holder} and self._is_gone(holder)
-        is_stale = time.monotonic() - self._written_at >= UNLED_TERMS * self._term_s
-        no_taker = is_stale and bool(ignoring) and (is_back or not lease.candidates.isdisjoint(ignoring))
-        if is_lost or no_taker or self._ignores_leases(holder):
+        is_lost = self._accepts_data_loss and lease.candidates <= {holder} and self._is_gone(holder)
+        is_stale = time.monotonic() - self._written_at >= STALLED_LEASE_DURATIONS * self._lease_duration_s
+        has_no_successor = is_stale and bool(ignoring) and (is_back or not lease.candidates.isdisjoint(ignoring))
+        if is_lost or has_no_successor or self._ignores_leases(holder):
             with suppress(ApiConflict):  # Another member has just acquired the Lease.
                 vacate(self.api, self.place.namespace, lease)
-            self._ask()
+            self._read_lease()
 
     def _ignores_leases(self, member: Member) -> bool:
         mode = decided_by(Directory(self.api, self.place.namespace, self.place.instance)).get(member)
@@ -320,15 +327,15 @@ class LeaseMode:
         (fact,) = pod_facts(Directory(self.api, self.place.namespace, self.place.instance), [member])
         return not fact.scheduled and not fact.lacks
 
-    def _ask(self) -> PrimaryLease | None:
+    def _read_lease(self) -> PrimaryLease | None:
         lease = read_primacy(self.api, self.place.namespace, self.place.instance)
-        if lease is not None and lease.version != self._version:
-            self._version, self._written_at = lease.version, time.monotonic()
-        self._term_s = lease.duration_s if lease is not None else self._term_s
+        if lease is not None and lease.version != self._resource_version:
+            self._resource_version, self._written_at = lease.version, time.monotonic()
+        self._lease_duration_s = lease.duration_s if lease is not None else self._lease_duration_s
         self._holder = lease.holder.member if lease is not None and lease.holder is not None else None
-        self._wish = lease.wish if lease is not None else None
-        self._settled = lease is None or lease.yielding is None
-        self._asked_at = time.monotonic()
+        self._requested = lease.wish if lease is not None else None
+        self._yield_finished = lease is None or lease.yielding is None
+        self._read_at = time.monotonic()
         return lease
 
 
@@ -342,89 +349,98 @@ class SentinelMode:
 
     side: SentinelSide
     servers: Callable[[], Mapping[Member, Endpoint]]
-    server_links: ConnectionPool
-    sentinel_links: ConnectionPool
+    server_pool: ConnectionPool
+    sentinel_pool: ConnectionPool
     recorded: int | None = None
-    _word: ReportedPrimary = field(default_factory=lambda: ReportedPrimary(decides=False))
-    _asked_at: float = field(default=float("-inf"))
-    _passed_over: bool = False
-    _called_for_since: dict[StandDown, float] = field(default_factory=dict[StandDown, float])
+    _reported: ReportedPrimary = field(default_factory=lambda: ReportedPrimary(decides=False))
+    _read_at: float = field(default=float("-inf"))
+    _bypassed: bool = False
+    _planned_since: dict[StandDown, float] = field(default_factory=dict[StandDown, float])
 
     def informed(self, spec: ReplicationSpec, *, anew: bool = False) -> ReplicationSpec:
         """Return `spec` with the primary that the Sentinels report."""
-        if anew or time.monotonic() - self._asked_at >= DECISION_S:
-            self._word, self._asked_at = word_of(self.side.spec, self._told()), time.monotonic()
-        reported = replace(self._word, decides=False) if self._passed_over else self._word
+        if anew or time.monotonic() - self._read_at >= _DECISION_CACHE_S:
+            self._reported, self._read_at = word_of(self.side.spec, self._query_sentinels()), time.monotonic()
+        reported = replace(self._reported, decides=False) if self._bypassed else self._reported
         if anew and reported.decides and reported.is_open:
             return replace(spec, decided_elsewhere=True, last_primary=None)
         return by_word(spec, reported, self.recorded)
 
-    def admit(self, what: Plan[Action]) -> Plan[Action]:
+    def admit(self, planned: Plan[Action]) -> Plan[Action]:
         """If the plan waits for the Sentinels' decision, make those that cannot reach one stop monitoring."""
-        if not isinstance(what, Round) or all(wait.reason is not WaitReason.PRIMARY_UNDECIDED for wait in what.waits):
-            return what
+        if not isinstance(planned, Round) or all(
+            wait.reason is not WaitReason.PRIMARY_UNDECIDED for wait in planned.waits
+        ):
+            return planned
         stand_down_waits = [
-            Wait(step.member, f"it has forgotten {step.name}, as it can't fail over") for step in self._relieve()
+            Wait(step.member, f"it has stopped monitoring {step.name}, which it cannot fail over")
+            for step in self._stand_down_stalled()
         ]
-        return replace(what, waits=(*stand_down_waits, *what.waits))
+        return replace(planned, waits=(*stand_down_waits, *planned.waits))
 
-    def hand_over(self, to: Member, now: Member, means: SwitchoverContext) -> None:
+    def hand_over(self, to: Member, now: Member, context: SwitchoverContext) -> None:
         """Switch over through a Sentinel.
 
         If no Sentinel knows the servers yet, the servers switch over directly. This happens when Sentinels are added to
         a group whose primary still runs an old template that does not let them authenticate.
         """
-        if not any(isinstance(item, SentinelView) and item.knows_servers for item in self._told().values()):
-            self._passed_over = True
+        if not any(isinstance(item, SentinelView) and item.knows_servers for item in self._query_sentinels().values()):
+            self._bypassed = True
             try:
-                means.converge(until_moved(to, now), HANDOVER_S, wanted=to)
+                context.converge(_until_switched(to, now), HANDOVER_S, wanted=to)
             finally:
-                self._passed_over = False
+                self._bypassed = False
             self.recorded = to.ordinal
-            means.moved(to)
-            self._announce_primary(to, means)
+            context.moved(to)
+            self._announce_primary(to, context)
             return
-        self._run_until(_Switchover, to, means, HANDOVER_S)
-        means.moved(to)
+        self._run_until(_SentinelSwitchover, to, context, HANDOVER_S)
+        context.moved(to)
 
     def work(self) -> SentinelWork:
         """Return the work item that reconciles the Sentinels."""
         return self._work(SentinelWork, self.side.spec)
 
-    def _announce_primary(self, primary: Member, means: SwitchoverContext) -> None:
+    def _announce_primary(self, primary: Member, context: SwitchoverContext) -> None:
         """Make the Sentinels monitor a primary that was promoted without them. Starting members ask them for it.
 
         A failure is ignored, because the end of the update reconciles the Sentinels again.
         """
         with suppress(errors.DeadlineExceeded, errors.Blocked):
-            self._run_until(_Naming, primary, means, TOLD_S)
+            self._run_until(_Announcement, primary, context, _ANNOUNCE_TIMEOUT_S)
 
-    def _run_until(self, kind: type[_Moving], primary: Member, means: SwitchoverContext, at_most_s: float) -> None:
+    def _run_until(
+        self, kind: type[_PrimaryChange], primary: Member, context: SwitchoverContext, at_most_s: float
+    ) -> None:
         work = self._work(kind, replace(self.side.spec, wanted=primary))
-        run_loop(work, deadline_s=means.left_s(at_most_s), progress=means.progress, may_go_on=means.may_go_on)
-        self._asked_at = float("-inf")
+        run_loop(work, deadline_s=context.left_s(at_most_s), progress=context.progress, may_go_on=context.may_go_on)
+        self._read_at = float("-inf")
 
     def _work(self, kind: type[SentinelWork], spec: SentinelSpec) -> SentinelWork:
-        links = self.sentinel_links, self.server_links
-        return kind(spec, self.side.directory, self.servers, links, self.side.monitor_as)
+        pools = self.sentinel_pool, self.server_pool
+        return kind(spec, self.side.directory, self.servers, pools, self.side.monitor_as)
 
-    def _relieve(self) -> Sequence[StandDown]:
+    def _stand_down_stalled(self) -> Sequence[StandDown]:
         """Execute the `StandDown` steps that have been planned for `sure_in_s` seconds. Return all planned ones."""
         work = self.work()
-        planned, now = work.decide(work.look()), time.monotonic()
-        steps = [step for step in planned.actions if isinstance(step, StandDown)] if isinstance(planned, Round) else []
-        self._called_for_since = {step: self._called_for_since.get(step, now) for step in steps}
-        due = [step for step, since in self._called_for_since.items() if now - since >= step.sure_in_s]
+        sentinel_plan, now = work.decide(work.look()), time.monotonic()
+        steps = (
+            [step for step in sentinel_plan.actions if isinstance(step, StandDown)]
+            if isinstance(sentinel_plan, Round)
+            else []
+        )
+        self._planned_since = {step: self._planned_since.get(step, now) for step in steps}
+        due = [step for step, since in self._planned_since.items() if now - since >= step.sure_in_s]
         if due:
             work.carry_out(due)
-            self._asked_at = float("-inf")
+            self._read_at = float("-inf")
         return steps
 
-    def _told(self) -> Mapping[Member, SentinelOutcome]:
-        return sentinels_over(self.sentinel_links, self.side.spec, self.side.directory())
+    def _query_sentinels(self) -> Mapping[Member, SentinelOutcome]:
+        return sentinels_over(self.sentinel_pool, self.side.spec, self.side.directory())
 
 
-def until_moved(to: Member, former: Member) -> Decide:
+def _until_switched(to: Member, former: Member) -> Decide:
     """Return a planner that is Done as soon as `to` is primary and `former` is a replica or unreachable.
 
     It does not wait for the former primary to synchronize, which it may be unable to do from a newer version.
@@ -459,41 +475,41 @@ def authority_of(
     return LeaseMode(directory.api, place, members, recorded) if by_lease else ManualMode(recorded)
 
 
-class _Moving(SentinelWork):
-    """Sentinel work that ends once the desired member is primary and `is_over` holds. Other repairs can wait."""
+class _PrimaryChange(SentinelWork):
+    """Sentinel work that ends once the desired member is primary and `is_finished` holds. Other repairs can wait."""
 
     def decide(self, view: SentinelsView) -> Plan[SentinelAction]:
         state = SentinelState(self.spec, view)
-        if state.live is not None and state.live.member == self.spec.wanted and self.is_over(state):
+        if state.live is not None and state.live.member == self.spec.wanted and self.is_finished(state):
             return Done()
         return plan_sentinels(self.spec, view)
 
-    def is_over(self, k: SentinelState) -> bool:
+    def is_finished(self, state: SentinelState) -> bool:
         raise NotImplementedError
 
 
-class _Switchover(_Moving):
+class _SentinelSwitchover(_PrimaryChange):
     """Sentinel work that ends when the Sentinel-led switchover has finished."""
 
-    def is_over(self, k: SentinelState) -> bool:
-        return not k.failing_over
+    def is_finished(self, state: SentinelState) -> bool:
+        return not state.failing_over
 
 
-class _Naming(_Moving):
+class _Announcement(_PrimaryChange):
     """Sentinel work that ends when all reachable Sentinels agree on the new primary."""
 
-    def is_over(self, k: SentinelState) -> bool:
-        return k.agreeing == tuple(k.declared)
+    def is_finished(self, state: SentinelState) -> bool:
+        return state.agreeing == tuple(state.declared)
 
 
-def agree(sentinels: SentinelMode, means: SwitchoverContext) -> SentinelsView:
+def agree(sentinels: SentinelMode, context: SwitchoverContext) -> SentinelsView:
     """Reconcile the Sentinels, and return their final observed state.
 
     Afterward they monitor the primary with the desired parameters, know each other, and have forgotten removed members.
     Raises Blocked, DeadlineExceeded, KubeError, or the errors of `may_go_on`.
     """
-    left_s = means.left_s(float("inf"))
-    return run_loop(sentinels.work(), deadline_s=left_s, progress=means.progress, may_go_on=means.may_go_on)
+    left_s = context.left_s(float("inf"))
+    return run_loop(sentinels.work(), deadline_s=left_s, progress=context.progress, may_go_on=context.may_go_on)
 
 
 # ----------------------------------------------------------------------------------------------------------------------

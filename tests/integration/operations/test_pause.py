@@ -133,7 +133,7 @@ def test_a_primary_whose_label_may_not_be_put_back_is_not_left_running(
     formed: tuple[Scene, dict[str, Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     scene, outs = formed
-    monkeypatch.setattr(pause, "WHOLE_S", 1.0)
+    monkeypatch.setattr(pause, "SYNC_TIMEOUT_S", 1.0)
     name = str(outs["primaries"]["s0"])
     del scene.fake.objects[f"{PODS}/{name}"]["metadata"]["labels"]["valkeyctl/shard"]
     scene.fake.fault = lambda method, path: 403 if method == "PATCH" and "/pods/" in path else None
@@ -244,7 +244,7 @@ def test_a_shard_that_left_and_is_not_deleted_yet_keeps_no_pause_from_its_end(
 ) -> None:
     """Pulumi deletes its StatefulSet after the topology, of a scale in and of a pause: an `up` was killed before."""
     scene, outs = formed
-    monkeypatch.setattr(pause, "WHOLE_S", 5.0)
+    monkeypatch.setattr(pause, "SYNC_TIMEOUT_S", 5.0)
     two = SlotAssignmentProvider().update("id", outs, scene.props(persistent=True, shards=2.0)).outs
     assert two is not None
     capsys.readouterr()
@@ -266,7 +266,7 @@ def test_a_replica_that_does_not_come_is_told_of_and_not_waited_for_for_ever(
     formed: tuple[Scene, dict[str, Any]], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     scene, outs = formed
-    monkeypatch.setattr(pause, "WHOLE_S", 1.0)
+    monkeypatch.setattr(pause, "SYNC_TIMEOUT_S", 1.0)
     replica = Member(1, 1 - int(outs["primaries"]["s1"][-1]))
     scene.fleet.stop(replica)
     assert prepare(scene, paused=True)
@@ -279,7 +279,7 @@ def test_a_shard_whose_primary_does_not_answer_is_not_stopped(
     formed: tuple[Scene, dict[str, Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     scene, outs = formed
-    monkeypatch.setattr(pause, "WHOLE_S", 1.0)
+    monkeypatch.setattr(pause, "SYNC_TIMEOUT_S", 1.0)
     frozen = [member for member in EVERY if member.shard == 2]
     for member in frozen:
         scene.fleet.servers[member].freeze()
@@ -297,7 +297,7 @@ def test_copies_that_cannot_be_made_equal_leave_all_as_it_was(
     formed: tuple[Scene, dict[str, Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     scene, outs = formed
-    monkeypatch.setattr(pause, "EQUAL_S", 0.0)
+    monkeypatch.setattr(pause, "CATCH_UP_TIMEOUT_S", 0.0)
     monkeypatch.setattr(pause, "disk_troubles", lambda *_: {Member(0, 0): "the append-only file has a fault"})
     with pytest.raises(Blocked, match="it can't be paused now"):
         prepare(scene, paused=True)

@@ -531,7 +531,7 @@ def test_a_primary_that_no_staying_member_can_follow_keeps_all(wide: Stage, monk
     from valkeyctl.operations import scale_in  # noqa: PLC0415
 
     wide.update(primary_ordinals={"1": 2.0})
-    monkeypatch.setattr(scale_in, "WITHIN_S", 2.0)
+    monkeypatch.setattr(scale_in, "SCALE_IN_TIMEOUT_S", 2.0)
     for ordinal in (0, 1):
         wide.fleet.servers[Member(1, ordinal)].freeze()
     try:

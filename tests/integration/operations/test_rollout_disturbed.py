@@ -97,7 +97,7 @@ def test_who_comes_back_empty_while_a_role_moves_is_healed(stage: Stage, monkeyp
 def test_members_that_stay_and_came_back_empty_are_healed_before_others_go(
     wide: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(scale_in, "WITHIN_S", 20.0)
+    monkeypatch.setattr(scale_in, "SCALE_IN_TIMEOUT_S", 20.0)
     wide.update(primary_ordinals={"1": 2.0})
     written = scenes.write(wide.fleet, Member(1, 2), wide.fleet.spec.layout[1])
     come_back_empty(wide, Member(1, 0), Member(1, 1))

@@ -177,7 +177,7 @@ def test_newer_writes_of_a_lost_primary_are_given_up_by_consent_alone(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Replicas that were cut off for long wait for it: nobody takes the Lease."""
-    monkeypatch.setattr(switchover, "UNLED_TERMS", 0.1)
+    monkeypatch.setattr(switchover, "STALLED_LEASE_DURATIONS", 0.1)
     with Agents(stage) as agents:
         stage.create()
         stage.dataset.kill(FIRST)
@@ -194,7 +194,7 @@ def test_an_only_candidate_is_replaced_by_consent_and_when_no_node_has_its_pod(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On a lost node it may take writes for ever: nobody else may have the Lease."""
-    monkeypatch.setattr(switchover, "UNLED_TERMS", 0.1)
+    monkeypatch.setattr(switchover, "STALLED_LEASE_DURATIONS", 0.1)
     with Agents(stage):
         stage.create()
     lease, pod = stage.fake.objects[LEASE], "/api/v1/namespaces/valkey/pods/sessions-s0-0"
@@ -252,7 +252,7 @@ def test_an_heir_whose_agent_knows_no_lease_is_promoted_here(
     stage: Stage, monkeypatch: pytest.MonkeyPatch, holder: HolderIdentity | None, candidates: tuple[Member, ...]
 ) -> None:
     """On the way to this architecture the primary is lost, while its replicas are of the former template still."""
-    monkeypatch.setattr(switchover, "UNLED_TERMS", 0.1)
+    monkeypatch.setattr(switchover, "STALLED_LEASE_DURATIONS", 0.1)
     stage.create(automatic_failover_s=None)
     written = stage.dataset.write(FIRST, "before")
     ignore_leases(stage, SECOND, THIRD)
@@ -275,7 +275,7 @@ def test_the_disk_of_a_silent_holder_is_given_up_by_consent_alone(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also where the heir's agent knows no Lease."""
-    monkeypatch.setattr(switchover, "UNLED_TERMS", 0.1)
+    monkeypatch.setattr(switchover, "STALLED_LEASE_DURATIONS", 0.1)
     stage.more |= {"persistent": True}
     with Agents(stage):
         stage.create()

@@ -17,7 +17,7 @@ import pytest
 from tests.dataplane.datasets import Writer
 from tests.dataplane.sentinels import HURRY, OPERATOR, SENTINEL_PORT, SentinelServer, fixed_id
 from tests.dataplane.servers import PORT, READY_S, new_address
-from tests.integration.operations.replication.test_scale_in import declared as prepared
+from tests.integration.operations.test_group_pause_and_scale_in import declared as prepared
 from tests.integration.providers.replication_stage import FIRST, SECOND, STATUS, THIRD, Stage, staged
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS

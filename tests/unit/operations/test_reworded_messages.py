@@ -106,18 +106,18 @@ def test_the_agent_marks_only_its_own_failures(attending: Any, monkeypatch: pyte
 
 @pytest.mark.parametrize("reason", [WaitReason.PRIMARY_UNDECIDED, WaitReason.OTHER])
 def test_sentinels_are_checked_only_while_the_primary_is_undecided(reason: WaitReason) -> None:
-    sentinels = Mock(**{"_relieve.return_value": []})
+    sentinels = Mock(**{"_stand_down_stalled.return_value": []})
     SentinelMode.admit(sentinels, Round((), (Wait(FIRST, TEXT, reason),)))
-    assert sentinels._relieve.called is (reason is WaitReason.PRIMARY_UNDECIDED)
+    assert sentinels._stand_down_stalled.called is (reason is WaitReason.PRIMARY_UNDECIDED)
 
 
 @pytest.mark.parametrize("reason", [WaitReason.PRIMARY_UNDECIDED, WaitReason.OTHER])
 def test_the_lease_is_freed_only_while_the_primary_is_undecided(
     reason: WaitReason, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    authority = LeaseMode(Mock(), PLACE, (FIRST, SECOND), _holder=FIRST, _unled_since=time.monotonic() - 3600)
+    authority = LeaseMode(Mock(), PLACE, (FIRST, SECOND), _holder=FIRST, _undecided_since=time.monotonic() - 3600)
     free = Mock()
-    monkeypatch.setattr(authority, "_free", free)
+    monkeypatch.setattr(authority, "_vacate_if_abandoned", free)
     monkeypatch.setattr(authority, "_ignores_leases", lambda _member: False)
     authority.admit(Round((), (Wait(SECOND, TEXT, reason),)))
     assert free.called is (reason is WaitReason.PRIMARY_UNDECIDED)

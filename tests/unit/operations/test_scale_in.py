@@ -31,4 +31,4 @@ def test_each_role_that_moves_after_the_first_has_its_own_time(
     monkeypatch.setattr(scale_in, "converge", lambda *_a, deadline_s, **_k: given.append(deadline_s))
     anything: Any = None
     scale_in.retreat(anything, scale_in.ReplicaScaleIn(replicas=1), anything, lambda _line: None)
-    assert given == [scale_in.WITHIN_S + more * EXTRA_SWITCHOVER_S]
+    assert given == [scale_in.SCALE_IN_TIMEOUT_S + more * EXTRA_SWITCHOVER_S]

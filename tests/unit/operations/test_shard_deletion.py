@@ -24,12 +24,12 @@ from valkeyctl.kube.errors import ApiUnreachable
 from valkeyctl.kube.status import InstanceStatus
 from valkeyctl.operations.props import Place
 from valkeyctl.operations.scale_in import (
-    ShardFacts,
+    ShardState,
     ShardStillNeeded,
-    decides_status,
-    facts_of,
-    objection,
+    deletion_blocker,
     require_release,
+    shard_state_of,
+    status_permits_deletion,
 )
 
 S2_0, S2_1 = Member(2, 0), Member(2, 1)
@@ -65,16 +65,16 @@ def node(member: Member, slots: str) -> NodeView:
     ids=["never heard of", "never Ready", "being destroyed", "Ready", "formed by agents alone", "once Ready"],
 )
 def test_what_the_status_alone_decides(status: InstanceStatus | None, decides: bool) -> None:  # noqa: FBT001
-    assert decides_status(status) is decides
+    assert status_permits_deletion(status) is decides
 
 
 def test_a_shard_that_owns_slots_stays_whichever_member_has_them() -> None:
-    told = objection(2, ShardFacts({S2_0: node(S2_0, ""), S2_1: node(S2_1, "0-99")}))
+    told = deletion_blocker(2, ShardState({S2_0: node(S2_0, ""), S2_1: node(S2_1, "0-99")}))
     assert told == "shard s2 still holds data: s2-1 owns 100 slots"
 
 
 def test_a_shard_that_does_not_answer_stays() -> None:
-    assert "s2-1 did not answer" in objection(2, ShardFacts({S2_0: node(S2_0, "")}, silent=(S2_1,)))
+    assert "s2-1 did not answer" in deletion_blocker(2, ShardState({S2_0: node(S2_0, "")}, unreachable=(S2_1,)))
 
 
 @pytest.fixture(scope="module")
@@ -85,8 +85,8 @@ def three() -> View:
 
 def test_a_pod_that_never_started_keeps_no_shard_whose_slots_are_all_elsewhere(three: View) -> None:
     s3_0 = Member(3, 0)
-    assert objection(3, facts_of(3, {s3_0}, three)) == ""
-    assert "s3-0 did not answer" in objection(3, facts_of(3, {s3_0}, absent(three, Member(1, 0))))
+    assert deletion_blocker(3, shard_state_of(3, {s3_0}, three)) == ""
+    assert "s3-0 did not answer" in deletion_blocker(3, shard_state_of(3, {s3_0}, absent(three, Member(1, 0))))
 
 
 @pytest.mark.parametrize("silence", [absent, unreachable])
@@ -94,32 +94,35 @@ def test_the_owner_whose_answer_is_missing_is_named_and_waited_for(
     three: View, silence: Callable[[View, Member], View]
 ) -> None:
     """A replica's would change nothing."""
-    facts = facts_of(3, {Member(3, 0)}, silence(silence(three, Member(1, 0)), S2_1))
-    assert objection(3, facts).endswith("s3-0 did not answer, nor did s1-0, to say whose the slots are")
-    assert facts.in_doubt
+    facts = shard_state_of(3, {Member(3, 0)}, silence(silence(three, Member(1, 0)), S2_1))
+    assert deletion_blocker(3, facts).endswith("s3-0 did not answer, nor did s1-0, to say whose the slots are")
+    assert facts.inconclusive
 
 
 def test_a_silent_shard_that_others_know_as_an_owner_is_refused_at_once(three: View) -> None:
-    facts = facts_of(2, {S2_0, S2_1}, absent(three, S2_0, S2_1, Member(1, 0)))
-    assert objection(2, facts) == "shard s2 may still hold data: s2-0, s2-1 did not answer"
-    assert not facts.in_doubt
+    facts = shard_state_of(2, {S2_0, S2_1}, absent(three, S2_0, S2_1, Member(1, 0)))
+    assert deletion_blocker(2, facts) == "shard s2 may still hold data: s2-0, s2-1 did not answer"
+    assert not facts.inconclusive
 
 
 @pytest.mark.parametrize(
     "facts",
-    [ShardFacts({S2_0: node(S2_0, "0-99")}, silent=(S2_1,)), ShardFacts({}, silent=(S2_0, S2_1), paused=True)],
+    [
+        ShardState({S2_0: node(S2_0, "0-99")}, unreachable=(S2_1,)),
+        ShardState({}, unreachable=(S2_0, S2_1), paused=True),
+    ],
     ids=["it holds data", "paused"],
 )
-def test_no_answer_is_waited_for_that_would_change_nothing_or_cannot_come(facts: ShardFacts) -> None:
-    assert objection(2, facts)
-    assert not facts.in_doubt
+def test_no_answer_is_waited_for_that_would_change_nothing_or_cannot_come(facts: ShardState) -> None:
+    assert deletion_blocker(2, facts)
+    assert not facts.inconclusive
 
 
 def test_one_that_others_believe_to_own_slots_keeps_it(three: View) -> None:
     """It took them with a newer epoch, and the former owner hasn't heard."""
     taker = stranger(7, slots=SlotSet.span(0, 9), host="sessions-s3-0.x")
     heard = add_peer(three, taker, [Member(2, 1)])
-    assert "s3-0 did not answer" in objection(3, facts_of(3, {Member(3, 0)}, heard))
+    assert "s3-0 did not answer" in deletion_blocker(3, shard_state_of(3, {Member(3, 0)}, heard))
 
 
 NEW = (Member(3, 0), Member(3, 1))
@@ -146,25 +149,29 @@ def test_a_shard_that_is_being_given_its_first_slots_stays(since_9: bool) -> Non
     """It owns none yet, and is the only one that has the keys which were sent."""
     seen = cut_short(since_9=since_9).view()
     assert not any(seen.nodes[member].slots for member in NEW)
-    assert "shard s3 still holds data: it is being given " in objection(3, facts_of(3, NEW, seen))
+    assert "shard s3 still holds data: it is being given " in deletion_blocker(3, shard_state_of(3, NEW, seen))
     silent = absent(seen, *NEW)
-    assert "s3-0, s3-1 did not answer" in objection(3, facts_of(3, NEW, silent)), "the giver owns them, and all others"
+    assert "s3-0, s3-1 did not answer" in deletion_blocker(3, shard_state_of(3, NEW, silent)), (
+        "the giver owns them, and all others"
+    )
 
 
 def test_one_to_which_another_shard_sends_clients_stays(three: View) -> None:
     """Its own end may have been closed by hand: whoever asks the giver for a new key is sent there to write it."""
     taker = replace(three.nodes[Member(2, 0)], endpoint=Endpoint(NEW[0], "t-s3-0", "h", "a"), node_id="new", peers={})
     seen = View({**three.outcomes, NEW[0]: replace(taker, slots=SlotSet(), keys=0)})
-    assert objection(3, facts_of(3, NEW[:1], seen)) == ""
-    told = objection(3, facts_of(3, NEW[:1], change(seen, Member(0, 0), migrating={7: "new"})))
+    assert deletion_blocker(3, shard_state_of(3, NEW[:1], seen)) == ""
+    told = deletion_blocker(3, shard_state_of(3, NEW[:1], change(seen, Member(0, 0), migrating={7: "new"})))
     assert told == "shard s3 still holds data: it is being given slot 7"
 
 
 def test_keys_without_a_slot_keep_a_shard_where_they_are_no_copies() -> None:
     primary = replace(node(S2_0, ""), role=Role.PRIMARY, keys=12)
     copy = replace(node(S2_1, ""), keys=12)
-    assert objection(2, ShardFacts({S2_0: primary, S2_1: copy})) == "shard s2 still holds data: s2-0 holds 12 keys"
-    assert objection(2, ShardFacts({S2_1: copy})) == ""
+    assert (
+        deletion_blocker(2, ShardState({S2_0: primary, S2_1: copy})) == "shard s2 still holds data: s2-0 holds 12 keys"
+    )
+    assert deletion_blocker(2, ShardState({S2_1: copy})) == ""
 
 
 @pytest.mark.parametrize("since_9", [False, True], ids=["by keys", "by servers"])
@@ -172,24 +179,26 @@ def test_one_that_has_given_all_it_had_goes(since_9: bool) -> None:  # noqa: FBT
     world = world_with_keys(Spec("t", 4, 1, planned_layout(4), formed=True), since_9=since_9)
     world.become(target(3, 1, world.spec.layout))
     assert finish(world) == Done()
-    facts = facts_of(3, NEW, world.view())
-    assert set(facts.answered) == set(NEW)
-    assert facts.has_left
-    assert objection(3, facts) == ""
+    facts = shard_state_of(3, NEW, world.view())
+    assert set(facts.reachable) == set(NEW)
+    assert facts.is_drained
+    assert deletion_blocker(3, facts) == ""
 
 
 def test_an_empty_shard_goes() -> None:
-    assert objection(2, ShardFacts({S2_0: node(S2_0, ""), S2_1: node(S2_1, "")})) == ""
-    assert objection(2, ShardFacts({})) == ""
+    assert deletion_blocker(2, ShardState({S2_0: node(S2_0, ""), S2_1: node(S2_1, "")})) == ""
+    assert deletion_blocker(2, ShardState({})) == ""
 
 
 def test_one_that_says_so_itself_goes_from_a_paused_instance_too() -> None:
-    assert objection(2, ShardFacts({S2_0: node(S2_0, "")}, paused=True)) == ""
-    assert "the instance is paused" in objection(2, ShardFacts({S2_0: node(S2_0, "")}, silent=(S2_1,), paused=True))
+    assert deletion_blocker(2, ShardState({S2_0: node(S2_0, "")}, paused=True)) == ""
+    assert "the instance is paused" in deletion_blocker(
+        2, ShardState({S2_0: node(S2_0, "")}, unreachable=(S2_1,), paused=True)
+    )
 
 
 def test_a_shard_that_is_gone_already_goes() -> None:
-    assert objection(2, ShardFacts({S2_0: node(S2_0, "0-99")}, exists=False)) == ""
+    assert deletion_blocker(2, ShardState({S2_0: node(S2_0, "0-99")}, exists=False)) == ""
 
 
 STATUS = "/api/v1/namespaces/valkey/configmaps/sessions-status"

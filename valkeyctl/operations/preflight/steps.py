@@ -36,14 +36,7 @@ def preview_scale_in(props: Props) -> list[str]:
     place, spec = place_of(props), _replica_scale_in(props)
     if props.get("paused"):
         return []
-    sentinels, roles_that_move = "", scale_in.roles_that_move
-    if is_dataset(props):
-        from valkeyctl.operations.replication import scale_in as replication_scale_in  # noqa: PLC0415
-
-        sentinels, roles_that_move = (
-            replication_scale_in.sentinels_that_change(sentinels_of(props), place),
-            replication_scale_in.roles_that_move,
-        )
+    sentinels = scale_in.sentinels_that_change(sentinels_of(props), place)
     lines = [sentinels] if sentinels else []
     removed: Sequence[Member] = ()
     if props.get("replicas") is not None:
@@ -51,7 +44,7 @@ def preview_scale_in(props: Props) -> list[str]:
             removed = scale_in.members_that_go(place, spec.replicas)
     if not removed:
         return lines
-    return [*lines, f"take out {', '.join(map(str, removed))}", *roles_that_move(place, spec)]
+    return [*lines, f"take out {', '.join(map(str, removed))}", *scale_in.roles_that_move(place, spec)]
 
 
 def preview_pause(props: Props) -> list[str]:
@@ -131,20 +124,19 @@ def prepare_scale_in(props: Props, engine: Engine) -> None:
     removed = props.get("replicas") is not None and scale_in.members_that_go(
         place, spec.replicas, patience_s=WRITE_PATIENCE_S
     )
-    if not is_dataset(props):
-        if removed:
-            scale_in.retreat(place, spec, engine, engine.progress)
-        return
-    from valkeyctl.operations.replication import scale_in as replication_scale_in  # noqa: PLC0415
-
     if removed:
-        replication_scale_in.retreat(place, spec, engine, engine.progress)
+        scale_in.retreat(place, spec, engine, engine.progress)
     if (watch := sentinels_of(props)) is not None:
-        replication_scale_in.release_sentinels(watch, place, spec, engine, engine.progress)
+        scale_in.release_sentinels(watch, place, spec, engine, engine.progress)
 
 
 def _replica_scale_in(props: Props) -> ReplicaScaleIn:
-    return ReplicaScaleIn(int(props.get("replicas") or 0), int(props.get("port") or 6379), props.get("credentials"))
+    return ReplicaScaleIn(
+        int(props.get("replicas") or 0),
+        int(props.get("port") or 6379),
+        props.get("credentials"),
+        is_cluster=not is_dataset(props),
+    )
 
 
 def pause_or_resume(props: Props, engine: Engine) -> None:
@@ -154,10 +146,7 @@ def pause_or_resume(props: Props, engine: Engine) -> None:
         port=int(props.get("port") or 6379),
         credentials=props.get("credentials"),
         shards=shards_of(props),
+        is_cluster=not is_dataset(props),
     )
     action = pause if props.get("paused") else wake
-    if props.get("paused") and is_dataset(props):
-        from valkeyctl.operations.replication import scale_in as replication_scale_in  # noqa: PLC0415
-
-        action = replication_scale_in.pause
     action(place_of(props), spec, engine, engine.progress)

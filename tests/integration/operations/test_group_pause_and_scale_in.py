@@ -31,7 +31,7 @@ from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.kube.client import connect
 from valkeyctl.kube.endpointslices import Wanted, write_endpoints
 from valkeyctl.kube.labels import OWNER_ANNOTATION
-from valkeyctl.operations.replication import scale_in
+from valkeyctl.operations import pause, scale_in
 from valkeyctl.providers.preflight import PreflightProvider
 
 NAMESPACE = "/api/v1/namespaces/valkey"
@@ -264,7 +264,7 @@ def test_nothing_moves_where_the_primary_stays(stage: Stage) -> None:
 
 
 def test_no_member_goes_while_none_that_stays_is_in_sync(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(scale_in, "WITHIN_S", 1.0)
+    monkeypatch.setattr(scale_in, "SCALE_IN_TIMEOUT_S", 1.0)
     stage.create(primary_ordinal=2.0)
     stage.dataset.kill(FIRST)
     with pytest.raises(Blocked, match="replicas can't be taken out now, and none was") as raised:
@@ -277,7 +277,7 @@ def test_who_stays_and_follows_nobody_is_attached_before_others_go(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its agent found nobody to follow when it started, and may not heal while `up` is at work."""
-    monkeypatch.setattr(scale_in, "WITHIN_S", 10.0)
+    monkeypatch.setattr(scale_in, "SCALE_IN_TIMEOUT_S", 10.0)
     stage.create(primary_ordinal=2.0)
     stage.dataset.kill(FIRST)
     stage.dataset.start(FIRST)
@@ -339,8 +339,8 @@ def test_servers_whose_log_is_not_written_yet_are_not_stopped(stage: Stage) -> N
 
 def test_a_primary_that_was_silent_for_a_moment_is_held_too(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
     stage.create(persistent=True)
-    seen, silent = scale_in.serving_primary, iter((True,))
-    monkeypatch.setattr(scale_in, "serving_primary", lambda *of: None if next(silent, False) else seen(*of))
+    seen, silent = pause.serving_primary, iter((True,))
+    monkeypatch.setattr(pause, "serving_primary", lambda *of: None if next(silent, False) else seen(*of))
     assert prepare(stage, paused=True)
     assert not takes_writes(stage, FIRST)
 

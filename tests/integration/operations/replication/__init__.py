@@ -1,1 +1,0 @@
-"""Integration tests of `valkeyctl.operations.replication`."""
