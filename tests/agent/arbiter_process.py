@@ -36,15 +36,15 @@ class Gate:
         self.place, self.watch = place, watch
         self.door = IpcChannel(place.run / "start")
         self.handover = IpcChannel(place.run / "handover")
-        self.permitted, self.seen = bool(self.door.answered()), False
+        self.permitted, self.seen = bool(self.door.answered_token()), False
 
     def listen(self, state: ServerState) -> None:
         if state.phase is not Phase.DOWN:
             self.seen = True
         elif self.seen:
             self.seen = self.permitted = False
-            self.door.take_back()
-            self.door.knock()
+            self.door.revoke()
+            self.door.wake_agent()
 
     def run(self, primacy: LeaseFailover, stopping: threading.Event, beat: Callable[[], None]) -> None:
         while not stopping.is_set():
@@ -65,7 +65,7 @@ class Gate:
                 self.watch.poke()
             else:
                 if self.permitted and self.watch.state.phase is Phase.DOWN:
-                    self.door.ring()
+                    self.door.wake_script()
                 self.door.wait(0.5)
 
     def answer(self, primacy: LeaseFailover, stopping: threading.Event, beat: Callable[[], None]) -> None:

@@ -3,6 +3,8 @@
 The script writes a random token to the file `request`, and the agent answers by writing that token to `permit`. Both
 files are replaced atomically, so either side can restart at any time and resume from their contents. The pipes `wake`
 (to the agent) and `go` (to the script) carry no state; they only avoid polling.
+
+The server container can write to the directory, so the agent never writes through a link that it finds there.
 """
 
 from __future__ import annotations
@@ -10,6 +12,7 @@ from __future__ import annotations
 import os
 import select
 import stat
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -25,19 +28,20 @@ class IpcChannel:
     def __init__(self, folder: Path) -> None:
         """Create the directory and the pipes. Existing pipes are kept, since a script may have them open."""
         self._folder = folder
+        self._write_lock = threading.Lock()
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         for name in ("wake", "go"):
             _make_pipe(folder / name)
         # O_RDWR keeps a writer open, so the pipe does not report EOF when the last script closes it.
-        self._wake = os.open(folder / "wake", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
+        self._wake = _open_pipe(folder / "wake", os.O_RDWR)
 
     def wait(self, timeout_s: float) -> None:
-        """Block until a script or `knock` wakes the agent, for at most `timeout_s` seconds."""
+        """Block until a script or `wake_agent` wakes the agent, for at most `timeout_s` seconds."""
         if select.select([self._wake], [], [], timeout_s)[0]:
             with suppress(BlockingIOError):
                 os.read(self._wake, 4096)
 
-    def knock(self) -> None:
+    def wake_agent(self) -> None:
         """Wake the thread that is blocked in `wait`. Called from another thread of the agent."""
         with suppress(BlockingIOError):  # The pipe is full, so a wake-up is already pending.
             os.write(self._wake, b"\n")
@@ -47,7 +51,7 @@ class IpcChannel:
         token = _read_token(self._folder / "request")
         return "" if token == _read_token(self._folder / "permit").lstrip(_REVOKED) else token
 
-    def answered(self) -> str:
+    def answered_token(self) -> str:
         """Return the token of the last answered request, or "" if there is none or the answer was revoked."""
         token = _read_token(self._folder / "permit")
         return "" if token.startswith(_REVOKED) else token
@@ -55,30 +59,31 @@ class IpcChannel:
     def answer(self, token: str, text: str = "") -> None:
         """Answer a request and wake the script. `text` is an optional one-line result. Idempotent."""
         self._write(f"{token} {text}".rstrip())
-        self.ring()
+        self.wake_script()
 
-    def take_back(self) -> None:
+    def revoke(self) -> None:
         """Revoke the last answer. Its request does not become pending again. Idempotent."""
-        if token := self.answered():
+        if token := self.answered_token():
             self._write(_REVOKED + token)
 
     def _write(self, line: str) -> None:
-        replace_file(self._folder / "permit", f"{line}\n".encode())
+        with self._write_lock:  # The monitor's thread revokes while the gate's thread may answer.
+            replace_file(self._folder / "permit", f"{line}\n".encode())
 
     def still(self, beat: Callable[[], None]) -> Callable[[], None]:
         """Return a heartbeat for a slow request, which calls `beat` and signals the script to keep waiting."""
 
-        def attended() -> None:
+        def heartbeat() -> None:
             beat()
-            self.ring()
+            self.wake_script()
 
-        return attended
+        return heartbeat
 
-    def ring(self) -> None:
+    def wake_script(self) -> None:
         """Wake the script so that it reads `permit`. Does nothing if no script is waiting."""
         try:
-            go = os.open(self._folder / "go", os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-        except OSError:  # The pipe has no reader.
+            go = _open_pipe(self._folder / "go", os.O_WRONLY)
+        except OSError:  # The pipe has no reader, or was replaced.
             return
         # The reader has exited, or the pipe is full and a wake-up is already pending.
         with suppress(BrokenPipeError, BlockingIOError):
@@ -93,10 +98,19 @@ def _read_token(path: Path) -> str:
         return ""
 
 
+def _open_pipe(path: Path, access: int) -> int:
+    """Open a named pipe without blocking. Raises OSError, also if `path` is a symbolic link or another kind of file."""
+    descriptor = os.open(path, access | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC)
+    if not stat.S_ISFIFO(os.fstat(descriptor).st_mode):
+        os.close(descriptor)
+        raise OSError(f"{path} is not a named pipe")
+    return descriptor
+
+
 def _make_pipe(path: Path) -> None:
     try:
         os.mkfifo(path, 0o600)
     except FileExistsError:
-        if not stat.S_ISFIFO(path.stat().st_mode):
+        if not stat.S_ISFIFO(path.lstat().st_mode):
             path.unlink()
             os.mkfifo(path, 0o600)

@@ -170,7 +170,7 @@ class StartupGate:
         self._log = log
         self._channel = IpcChannel(environment.run / "start")
         # After an agent restart, a previously permitted server may be running or about to start.
-        self.failsafe = Failsafe(environment.run / GUARANTEE_FILE, permitted=bool(self._channel.answered()))
+        self.failsafe = Failsafe(environment.run / GUARANTEE_FILE, permitted=bool(self._channel.answered_token()))
         self._server_seen = False
         self._exit_poll: int | None = None
         self._message = ""
@@ -196,9 +196,9 @@ class StartupGate:
         elif self._server_seen:
             self._server_seen = False
             self.failsafe.revoke()
-            self._channel.take_back()
+            self._channel.revoke()
             self._exit_poll = state.number
-            self._channel.knock()
+            self._channel.wake_agent()
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
         """Handle start requests until `stopping` is set."""
@@ -210,7 +210,7 @@ class StartupGate:
                 self._handle_request(token, stopping, beat)
                 continue
             if not self.held and self._monitor.state.phase is Phase.DOWN:
-                self._channel.ring()  # The previous agent may have exited before it woke the script.
+                self._channel.wake_script()  # The previous agent may have exited before it woke the script.
             self._channel.wait(IDLE_WAIT_S)
 
     def _report_exit(self) -> None:

@@ -64,7 +64,7 @@ def test_who_is_stopped_for_a_pause_keeps_its_role(line: str) -> None:
         eventually(lambda: pods.settled(FIRST), pods, 90)
         for member in ALL:
             pods.ask(member, "CLIENT", "PAUSE", 60_000, "WRITE")
-        assert "the role stays" in hand_over(pods, FIRST)
+        assert "switchover skipped: CLIENT PAUSE" in hand_over(pods, FIRST)
         assert pods.primaries() == [FIRST]
 
 
@@ -106,7 +106,7 @@ def test_agents_promote_nobody_beside_a_primary_that_they_only_don_t_reach() -> 
         pods.up()
         keys = pods.fill()
         pods.take_away(FIRST)
-        eventually(lambda: "to heal: " in pods.logs(), pods, 30)
+        eventually(lambda: "reconciling: " in pods.logs(), pods, 30)
         time.sleep(PATIENCE_S + 3)
         assert pods.primaries() == []
         promote(pods)
@@ -120,7 +120,7 @@ def test_who_was_promoted_by_hand_in_the_place_of_a_lost_primary_stays() -> None
         pods.up()
         eventually(lambda: pods.settled(FIRST), pods, 90)
         pods.pods[FIRST].freeze_server()
-        eventually(lambda: "to heal: " in pods.logs(), pods, 90)
+        eventually(lambda: "reconciling: " in pods.logs(), pods, 90)
         pods.ask(SECOND, "REPLICAOF", "NO", "ONE")
         eventually(lambda: pods.rw() == (pods.pods[SECOND].name,), pods, 90)
         with pods.client(SECOND) as client:

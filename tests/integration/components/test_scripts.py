@@ -255,7 +255,7 @@ def test_live_before_it_is_ready(pod: Pod) -> None:
     assert pod.probe("/ready") == (503, "knows no cluster in which slots are served")
     pod.client().execute_command("CLUSTER ADDSLOTSRANGE", 0, 16383)
     _eventually(pod.ready)
-    assert pod.probe("/alive") == (200, "all parts go on")
+    assert pod.probe("/alive") == (200, "all threads are running")
 
 
 def test_probes_keep_to_the_password_that_the_server_has(pod: Pod) -> None:

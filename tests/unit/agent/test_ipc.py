@@ -6,7 +6,7 @@ import os
 import stat
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -81,7 +81,7 @@ def test_no_start_before_the_answer(run: Path, container: Container) -> None:
     door.answer(token)
     assert container.starts(1)
     assert (run / "started").read_text() == f"{run}/valkey.conf\n"
-    assert (door.asked(), door.answered()) == ("", token)
+    assert (door.asked(), door.answered_token()) == ("", token)
 
 
 def test_every_start_is_asked_for(run: Path, container: Container) -> None:
@@ -140,7 +140,7 @@ def test_a_ring_that_got_lost_is_made_good(run: Path, container: Container) -> N
     token = asked(door)
     time.sleep(0.5)  # it has found no answer, and waits for a ring
     (run / "start" / "permit").write_text(f"{token}\n")
-    IpcChannel(run / "start").ring()
+    IpcChannel(run / "start").wake_script()
     assert container.starts(1)
 
 
@@ -159,9 +159,9 @@ def test_an_answer_that_was_taken_back_is_no_request(run: Path, container: Conta
     container.start()
     door.answer(asked(door))
     assert container.starts(1)
-    door.take_back()
-    door.take_back()
-    assert (door.answered(), door.asked()) == ("", "")
+    door.revoke()
+    door.revoke()
+    assert (door.answered_token(), door.asked()) == ("", "")
 
 
 def test_a_container_that_waits_ends_when_it_is_asked_to(run: Path, container: Container) -> None:
@@ -175,15 +175,15 @@ def test_a_container_that_waits_ends_when_it_is_asked_to(run: Path, container: C
 
 def test_ringing_where_nobody_waits_does_nothing(run: Path) -> None:
     door = IpcChannel(run / "start")
-    door.ring()
+    door.wake_script()
     door.answer("token")
-    assert door.answered() == "token"
+    assert door.answered_token() == "token"
 
 
 def test_a_knock_ends_a_wait(run: Path) -> None:
     door = IpcChannel(run / "start")
     for _ in range(100_000):  # more than the pipe holds
-        door.knock()
+        door.wake_agent()
     began = time.monotonic()
     door.wait(LONG_WAIT_S)
     assert time.monotonic() - began < TIMEOUT_S
@@ -201,3 +201,19 @@ def test_what_stands_in_a_pipes_place_is_replaced(run: Path) -> None:
     (run / "start" / "wake").write_text("")
     IpcChannel(run / "start")
     assert stat.S_ISFIFO((run / "start" / "wake").stat().st_mode)
+
+
+@pytest.mark.parametrize("name", ["permit.new", ".permit.new", "permit", "go", "wake"])
+@pytest.mark.parametrize("link", [Path.symlink_to, Path.hardlink_to])
+def test_the_agent_does_not_write_through_a_link(tmp_path: Path, name: str, link: Callable[[Path, Path], None]) -> None:
+    """The server container can plant links on the shared volume."""
+    victim = tmp_path / "victim"
+    victim.write_text("unchanged")
+    channel = IpcChannel(tmp_path / "start")
+    planted = tmp_path / "start" / name
+    planted.unlink(missing_ok=True)
+    link(planted, victim)
+    channel.answer("t1")
+    IpcChannel(tmp_path / "start").wake_agent()
+    assert victim.read_text() == "unchanged"
+    assert channel.answered_token() == "t1"

@@ -47,8 +47,7 @@ class Pod:
         asked_at: The time at which the server requested permission to start.
         starting: Whether the agent has decided to start the server, and so no longer reports it as held.
         promised_at: The time at which a replica last saw the server as held. The server must not start for
-        `GUARANTEE_S`
-            after that.
+            `GUARANTEE_S` after that.
         warned: Whether the server began serving with a data loss warning.
         remembers: Members that were its replicas when it last ran, but no longer are.
         heard_epoch: The highest epoch that it has seen, even if it does not know who won that election. A voter
