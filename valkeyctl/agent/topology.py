@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from valkeyctl.agent import client, http, peers
 from valkeyctl.agent.config.acl import ReplicationUserSync, SentinelUserSync
@@ -197,18 +197,17 @@ class ClusterTopology:
             self.peers.read_table(state.nodes)
 
 
-def cluster_hooks(environment: Environment) -> ReconcileHooks[Any]:
+def cluster_hooks(environment: Environment) -> ReconcileHooks:
     """Return the reconcile hooks of a cluster. The planner is imported only once the Lease is held."""
     from valkeyctl.agent.reconcile.health import check_cluster
     from valkeyctl.agent.reconcile.leader import ReconcileHooks
-    from valkeyctl.kube.desired_state import read_desired_state
 
-    def heal_cluster(context: ReconcileContext[Any]) -> ReconcileResult:
+    def heal_cluster(context: ReconcileContext) -> ReconcileResult:
         from valkeyctl.agent.reconcile.heal import ClusterReconciler, heal
 
         return heal(context, ClusterReconciler)
 
-    return ReconcileHooks(partial(check_cluster, environment), read_desired_state, heal_cluster, labels_own_pod=True)
+    return ReconcileHooks(partial(check_cluster, environment), heal_cluster, labels_own_pod=True)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -287,7 +286,9 @@ class ReplicationTopology:
         self._router = ClientRouter(
             runtime, self._desired, self.peers, self.local.api, self._mode, connect=self.local.connect
         )
-        hooks = ReconcileHooks(self._check_health, self._read_desired_state, self._heal, labels_own_pod=False)
+        hooks = ReconcileHooks(
+            self._check_health, self._heal, labels_own_pod=False, on_desired_state=self._update_cache
+        )
         return {"routing": self._router, "leader": Leader(runtime, self.local.api, hooks)}
 
     # The failover modes.
@@ -421,17 +422,14 @@ class ReplicationTopology:
             other_problems=sentinel_problems + (() if self._router is None else self._router.problems),
         )
 
-    def _read_desired_state(self, api: Api, namespace: str, instance: str) -> DesiredState | None:
-        from valkeyctl.kube.desired_state import read_desired_state
+    def _update_cache(self, api: Api, state: DesiredState | None) -> None:
         from valkeyctl.kube.status import read_status
 
-        state = read_desired_state(api, namespace, instance)
         self._desired.learn(state)
-        status = read_status(api, namespace, instance)
+        status = read_status(api, self._environment.namespace, self._environment.instance)
         self._desired.empty = status is not None and status.empty
-        return state
 
-    def _heal(self, context: ReconcileContext[DesiredState]) -> ReconcileResult:
+    def _heal(self, context: ReconcileContext) -> ReconcileResult:
         from valkeyctl.agent.reconcile.replication import FailoverHooks, heal_replication
 
         sentinel_mode, has_lease = self._sentinel_mode, self._lease_mode is not None

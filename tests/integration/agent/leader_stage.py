@@ -22,7 +22,7 @@ from valkeyctl.agent.runtime import Runtime
 from valkeyctl.agent.topology import cluster_hooks
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.kube.client import Api, connect
-from valkeyctl.kube.desired_state import DesiredState, write_desired_state
+from valkeyctl.kube.desired_state import write_desired_state
 from valkeyctl.kube.lock import ensure_lease
 from valkeyctl.kube.status import ensure_status
 
@@ -121,7 +121,7 @@ class Agent:
         self.leader = Leader(self.runtime, lambda: api, cluster_hooks(self.environment))
         self._thread = threading.Thread(target=self.leader.run, daemon=True)
 
-    def turns(self, api: Api) -> ReconcileLock[DesiredState]:
+    def turns(self, api: Api) -> ReconcileLock:
         return ReconcileLock(self.runtime, api, cluster_hooks(self.environment))
 
     def judgement(self) -> HealthResult:

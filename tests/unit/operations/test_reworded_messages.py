@@ -56,7 +56,7 @@ def account(fake: FakeApi) -> Any:
 def attending() -> Any:
     """An agent's `ReconcileReporter` whose collaborators are mocks."""
     runtime = Mock(environment=SimpleNamespace(namespace="valkey", instance="sessions", pod="sessions-s0-0"))
-    return ReconcileReporter(Mock(runtime=runtime), Mock(), None, InstanceStatus("Ready"), _recorder=Mock())
+    return ReconcileReporter(Mock(runtime=runtime), Mock(), Mock(), InstanceStatus("Ready"), _recorder=Mock())
 
 
 def test_up_warns_about_steps_that_discard_writes(account: Any) -> None:

@@ -10,10 +10,11 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Protocol
+from typing import Protocol
 
+from valkeyctl.agent.env import Environment
 from valkeyctl.agent.peers import certificates
-from valkeyctl.agent.reconcile.leader import SOURCE, Outcome, ReconcileContext, ReconcileResult, State, skipped
+from valkeyctl.agent.reconcile.leader import SOURCE, Outcome, ReconcileContext, ReconcileResult, skipped
 from valkeyctl.dataplane.client import Credentials, Dialer, DirectDialer
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.observe import observe
@@ -50,9 +51,9 @@ class ReconcileReporter:
         completed: The descriptions of the completed steps.
     """
 
-    context: ReconcileContext[Any]
+    context: ReconcileContext
     directory: NamedDirectory
-    state: object
+    state: DesiredState
     status: InstanceStatus
     completed: tuple[str, ...] = ()
     _recorder: Recorder | None = None
@@ -190,11 +191,11 @@ class Reconciler(Protocol):
 
 
 def heal(
-    context: ReconcileContext[State], create: Callable[[State, ReconcileReporter, Dialer], Reconciler | Outcome]
+    context: ReconcileContext, create: Callable[[DesiredState, ReconcileReporter, Dialer], Reconciler]
 ) -> ReconcileResult:
     """Reconcile the instance and report the result, while the Lease is held.
 
-    `create` returns the topology's reconciler for the desired state, or the reason to skip the reconcile.
+    `create` returns the topology's reconciler for the desired state.
 
     Raises:
         Interrupted: The reconcile was canceled.
@@ -208,11 +209,18 @@ def heal(
         return ReconcileResult(Outcome.DESTROYING)
     if state is None or not state.may_heal:
         return skipped(state)
+    if not _has_desired_mode(env, state):
+        return ReconcileResult(Outcome.OUTDATED)
     directory = NamedDirectory(context.api, env.namespace, env.instance, state.members, state.port, partly=True)
     reporter = ReconcileReporter(context, directory, state, status)
     dialer = DirectDialer(Credentials(None, context.runtime.password().decode(), certificates(env)))
-    reconciler = create(state, reporter, dialer)
-    return ReconcileResult(reconciler) if isinstance(reconciler, Outcome) else _run(reconciler, reporter)
+    return _run(create(state, reporter, dialer), reporter)
+
+
+def _has_desired_mode(environment: Environment, state: DesiredState) -> bool:
+    """Return whether this Pod has the failover mode of the spec. While the mode changes, old Pods must not act."""
+    pod_mode = (environment.architecture, environment.automatic_failover_s is not None)
+    return pod_mode == (state.architecture, state.automatic_failover_s is not None)
 
 
 def _run(reconciler: Reconciler, reporter: ReconcileReporter) -> ReconcileResult:

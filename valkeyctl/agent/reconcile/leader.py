@@ -11,7 +11,6 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, Generic, Protocol, TypeVar
 
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.monitor import ServerState
@@ -21,6 +20,7 @@ from valkeyctl.dataplane.errors import Interrupted, ValkeyctlError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.client import Api, path_of
+from valkeyctl.kube.desired_state import DesiredState, read_desired_state
 from valkeyctl.kube.errors import ApiNotFound
 from valkeyctl.kube.labels import ROLE_LABEL
 from valkeyctl.kube.lock import AgentTurn, Lease, ensure_lease
@@ -43,7 +43,7 @@ class Outcome(Enum):
     DISABLED = "reconcile skipped: self-healing is disabled; run `pulumi up` to repair the instance"
     PAUSED = "reconcile skipped: the instance is paused or being paused"
     NOT_A_MEMBER = "reconcile skipped: this member is not in the spec"
-    OUTDATED = "reconcile skipped: this Pod has another failover mode than the spec; run `pulumi up` to replace it"
+    OUTDATED = "reconcile skipped: this Pod's failover mode differs from the spec; run `pulumi up` to replace it"
     INTERRUPTED = "reconcile interrupted"
     FAILED = "reconcile failed"
 
@@ -70,36 +70,7 @@ class ReconcileResult:
         return f"{self.outcome.value}: {self.cause}" if self.cause else self.outcome.value
 
 
-class Declared(Protocol):
-    """The fields of the desired state that decide whether an agent may reconcile."""
-
-    @property
-    def owner(self) -> str:
-        """Return the identity of the stack that owns the instance."""
-        ...
-
-    @property
-    def may_heal(self) -> bool:
-        """Return whether agents may reconcile the instance."""
-        ...
-
-    @property
-    def paused(self) -> bool:
-        """Return whether the instance is paused, so that no member should run."""
-        ...
-
-    @property
-    def port(self) -> int:
-        """Return the servers' client port."""
-        ...
-
-    @property
-    def members(self) -> tuple[Member, ...]:
-        """Return all members in the spec."""
-        ...
-
-
-def skipped(state: Declared | None) -> ReconcileResult:
+def skipped(state: DesiredState | None) -> ReconcileResult:
     """Return the result for a desired state that is missing or does not allow agents to reconcile."""
     if state is None:
         return ReconcileResult(Outcome.NO_DESIRED_STATE)
@@ -111,11 +82,9 @@ def skipped(state: Declared | None) -> ReconcileResult:
 
 API_RETRY_TIMEOUT_S = 2.0
 
-State = TypeVar("State", bound=Declared)
-
 
 @dataclass(frozen=True)
-class ReconcileContext(Generic[State]):
+class ReconcileContext:
     """The context of a reconcile that holds the Lease.
 
     Attributes:
@@ -126,38 +95,38 @@ class ReconcileContext(Generic[State]):
     runtime: Runtime
     api: Api
     lease: Lease
-    read_desired_state: Callable[[], State | None]
+    read_desired_state: Callable[[], DesiredState | None]
     missing_since: Mapping[Member, float]
 
 
 @dataclass(frozen=True)
-class ReconcileHooks(Generic[State]):
+class ReconcileHooks:
     """The topology-specific functions of the reconcile loop.
 
     Attributes:
         check_health: Checks a poll of the local server, given the members in the spec (empty if not known yet).
-        read_desired_state: Reads the desired state, given the API client, the namespace and the instance's name.
         heal: Reconciles. Raises Interrupted if canceled, and KubeError if the API server fails before it begins.
         labels_own_pod: Whether the loop maintains the Pod's role label. In a replication group, `routing` does.
+        on_desired_state: Receives each desired state that is read from the API server. May raise KubeError.
     """
 
     check_health: Callable[[ServerState, Collection[Member]], HealthResult]
-    read_desired_state: Callable[[Api, str, str], State | None]
-    heal: Callable[[ReconcileContext[State]], ReconcileResult]
+    heal: Callable[[ReconcileContext], ReconcileResult]
     labels_own_pod: bool
+    on_desired_state: Callable[[Api, DesiredState | None], None] = lambda _api, _state: None
 
 
-class ReconcileLock(Generic[State]):
+class ReconcileLock:
     """A runner of reconciles under the Lease. It remembers the Lease and the desired state between attempts."""
 
-    def __init__(self, runtime: Runtime, api: Api, hooks: ReconcileHooks[State]) -> None:
+    def __init__(self, runtime: Runtime, api: Api, hooks: ReconcileHooks) -> None:
         """Create the lock without acquiring it."""
         self._hooks = hooks
         self._runtime = runtime
         env = runtime.environment
         self._api = api.patient(API_RETRY_TIMEOUT_S)
         self._lease = AgentTurn(api, env.namespace, env.instance, pod=env.pod)
-        self.desired_state: State | None = None
+        self.desired_state: DesiredState | None = None
         """The desired state as it was last read."""
 
     def try_reconcile(self, *, after_others: bool, missing_since: Mapping[Member, float]) -> ReconcileResult:
@@ -194,9 +163,10 @@ class ReconcileLock(Generic[State]):
             ensure_lease(self._api, env.namespace, env.instance, owner, architecture=env.architecture)
             return self._lease.take(after_others=after_others)
 
-    def _read_desired_state(self) -> State | None:
+    def _read_desired_state(self) -> DesiredState | None:
         env = self._runtime.environment
-        self.desired_state = self._hooks.read_desired_state(self._api, env.namespace, env.instance)
+        self.desired_state = read_desired_state(self._api, env.namespace, env.instance)
+        self._hooks.on_desired_state(self._api, self.desired_state)
         return self.desired_state
 
 
@@ -263,12 +233,12 @@ LOOKUP_MIN_BACKOFF_S, LOOKUP_MAX_BACKOFF_S = 1.0, 30.0
 class Leader:
     """The reconcile loop. Every agent runs it; the one that acquires the Lease leads that reconcile."""
 
-    def __init__(self, runtime: Runtime, api: Callable[[], Api], hooks: ReconcileHooks[Any]) -> None:
+    def __init__(self, runtime: Runtime, api: Callable[[], Api], hooks: ReconcileHooks) -> None:
         """Create the loop. `api` returns the Kubernetes API client, the same one on every call."""
         self._runtime = runtime
         self._api = api
         self._hooks = hooks
-        self._cached_lock: ReconcileLock[Any] | None = None
+        self._cached_lock: ReconcileLock | None = None
         self._debouncer = HealthDebouncer()
         self._label = RoleLabel(runtime.environment) if hooks.labels_own_pod else None
         self._missing_since: dict[Member, float] = {}
@@ -299,7 +269,7 @@ class Leader:
         self._refresh_addresses(health)
 
     def _desired_members(self) -> tuple[Member, ...]:
-        state: Declared | None = self._cached_lock.desired_state if self._cached_lock is not None else None
+        state = self._cached_lock.desired_state if self._cached_lock is not None else None
         return () if state is None else state.members
 
     def _update_label(self, label: RoleLabel, health: HealthResult) -> None:
@@ -381,7 +351,7 @@ class Leader:
             self._last_message = text
             (self._runtime.log.warning if warning else self._runtime.log.info)(SOURCE, text)
 
-    def _reconcile_lock(self) -> ReconcileLock[Any]:
+    def _reconcile_lock(self) -> ReconcileLock:
         if self._cached_lock is None:
             self._cached_lock = ReconcileLock(self._runtime, self._api(), self._hooks)
         return self._cached_lock

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.peers import certificates
 from valkeyctl.agent.reconcile.heal import ReconcileReporter, heal
-from valkeyctl.agent.reconcile.leader import SOURCE, Outcome, ReconcileContext, ReconcileResult
+from valkeyctl.agent.reconcile.leader import SOURCE, ReconcileContext, ReconcileResult
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Credentials, Dialer, DirectDialer
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -120,13 +120,11 @@ class FailoverHooks:
     sentinels: SentinelReconciler | None = None
 
 
-def heal_replication(context: ReconcileContext[DesiredState], failover: FailoverHooks) -> ReconcileResult:
+def heal_replication(context: ReconcileContext, failover: FailoverHooks) -> ReconcileResult:
     """Reconcile the replication group and report the result. See `heal`."""
     env = context.runtime.environment
 
-    def create(state: DesiredState, reporter: ReconcileReporter, dialer: Dialer) -> ReplicationReconciler | Outcome:
-        if not _has_desired_mode(env, state):
-            return Outcome.OUTDATED
+    def create(state: DesiredState, reporter: ReconcileReporter, dialer: Dialer) -> ReplicationReconciler:
         spec = ReplicationSpec(
             state.instance,
             state.replicas,
@@ -145,12 +143,6 @@ def heal_replication(context: ReconcileContext[DesiredState], failover: Failover
         return ReplicationReconciler(reporter, state, spec, dialer, failover, endpoint_updater)
 
     return heal(context, create)
-
-
-def _has_desired_mode(environment: Environment, state: DesiredState) -> bool:
-    """Return whether this Pod has the failover mode of the spec. While the mode changes, old Pods must not act."""
-    pod_mode = (environment.architecture, environment.automatic_failover_s is not None)
-    return pod_mode == (state.architecture, state.automatic_failover_s is not None)
 
 
 def _last_primary(status: InstanceStatus, state: DesiredState) -> int | None:
