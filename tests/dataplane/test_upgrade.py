@@ -50,7 +50,7 @@ def test_an_upgrade_that_is_killed_after_each_step_is_finished_and_loses_nothing
                 kills += 1
                 assert kills < MOST_KILLS, taken
                 writer.await_a_write()
-                if any("role over" in step for step in taken):
+                if any("switch over" in step for step in taken):
                     assert not may_be_taken_back(stage, volumes=volumes), "a newer server has taken writes"
         assert kills >= 3 * SHARDS, "in each shard the replica, the role, and the former primary"
         assert sum("replaced Pod" in step for step in taken) == 2 * SHARDS, "no Pod twice"

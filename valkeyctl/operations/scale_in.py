@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
 from typing import Protocol
@@ -130,7 +130,7 @@ class _Context:
 
 
 @contextmanager
-def _under_lease(api: Api, place: Place, engine: Engine, show_progress: Callable[[str], None]) -> Iterator[_Context]:
+def _under_lease(api: Api, place: Place, engine: Engine, show_progress: Callable[[str], None]) -> Generator[_Context]:
     with hold_for_up(api, place, engine, show_progress) as lease:
 
         def may_go_on() -> None:

@@ -121,8 +121,8 @@ class FailoverMode(Protocol):
         """Adapt the plan to the failover mode, e.g. replace `Promote` with assigning the Lease. Raises KubeError."""
         ...
 
-    def hand_over(self, to: Member, now: Member, context: SwitchoverContext) -> None:
-        """Switch the primary over from `now` to `to`, and return when `now` is no longer primary.
+    def hand_over(self, to: Member, current: Member, context: SwitchoverContext) -> None:
+        """Switch the primary over from `current` to `to`, and return when `current` is no longer primary.
 
         Raises Blocked, DeadlineExceeded, KubeError, or the errors of `may_go_on`.
         """
@@ -155,9 +155,9 @@ class ManualMode:
         """Return the plan unchanged."""
         return planned
 
-    def hand_over(self, to: Member, now: Member, context: SwitchoverContext) -> None:
+    def hand_over(self, to: Member, current: Member, context: SwitchoverContext) -> None:
         """Switch over with the server's `FAILOVER` command."""
-        context.converge(_until_switched(to, now), HANDOVER_S, wanted=to)
+        context.converge(_until_switched(to, current), HANDOVER_S, wanted=to)
         self.recorded = to.ordinal
         context.moved(to)
 
@@ -210,16 +210,16 @@ class LeaseMode:
         waits = (*planned.waits, *(Wait(member, "its agent has promoted it") for member in promoted))
         return Round(other_actions, waits, planned.blocked)
 
-    def hand_over(self, to: Member, now: Member, context: SwitchoverContext) -> None:
+    def hand_over(self, to: Member, current: Member, context: SwitchoverContext) -> None:
         """Request the switchover on the Lease, and wait for the holder's agent to perform it."""
         place, lease = self.place, self._read_lease()
-        if lease is not None and self._ignores_leases(now):
+        if lease is not None and self._ignores_leases(current):
             vacate(self.api, place.namespace, lease)
             self._read_lease()
         # Switch over directly if the Lease has no holder, or names the target although it is not primary. The latter
         # means that the agents run another failover mode, as after an interrupted topology change.
         if self._holder in (None, to):
-            decide = _until_switched(to, now)
+            decide = _until_switched(to, current)
             context.converge(
                 lambda spec, view: decide(replace(spec, decided_elsewhere=False), view), HANDOVER_S, wanted=to
             )
@@ -239,14 +239,14 @@ class LeaseMode:
             if time.monotonic() >= until:
                 drop_wish(self.api, place.namespace, place.instance)
                 raise errors.Blocked(
-                    f"the switchover from {requested_of or now} to {to} did not finish within {HANDOVER_S:.0f} s",
+                    f"the switchover from {requested_of or current} to {to} did not finish within {HANDOVER_S:.0f} s",
                     where=place.instance,
                     remedy=f"Check the agent's log: `kubectl -n {place.namespace} logs "
-                    f"{pod_name(place.instance, requested_of or now)} -c agent`.",
+                    f"{pod_name(place.instance, requested_of or current)} -c agent`.",
                 )
             time.sleep(_POLL_S)
             self._read_lease()
-        context.did(CompletedStep(f"switched over from {now} to {to}"))
+        context.did(CompletedStep(f"{current}: switch over to {to} (primary Lease)"))
         context.moved(to)
 
     def _resolve_stalled_election(self, planned: Round[Action]) -> Round[Action]:
@@ -258,11 +258,8 @@ class LeaseMode:
         now = time.monotonic()
         self._undecided_since = (self._undecided_since or now) if undecided else None
         holder = self._holder
-        if (
-            self._undecided_since is None
-            or holder is None
-            or now - self._undecided_since < STALLED_LEASE_DURATIONS * self._lease_duration_s
-        ):
+        stalled_after_s = STALLED_LEASE_DURATIONS * self._lease_duration_s
+        if self._undecided_since is None or holder is None or now - self._undecided_since < stalled_after_s:
             return planned
         without_lease_mode = [item for item in undecided if self._ignores_leases(item)]
         holder_missing = any(
@@ -324,8 +321,8 @@ class LeaseMode:
 
         A Pod on an unreachable node does not count as gone: an only candidate there may accept writes indefinitely.
         """
-        (fact,) = pod_facts(Directory(self.api, self.place.namespace, self.place.instance), [member])
-        return not fact.scheduled and not fact.lacks
+        (pod,) = pod_facts(Directory(self.api, self.place.namespace, self.place.instance), [member])
+        return not pod.scheduled and not pod.lacks
 
     def _read_lease(self) -> PrimaryLease | None:
         lease = read_primacy(self.api, self.place.namespace, self.place.instance)
@@ -368,9 +365,7 @@ class SentinelMode:
 
     def admit(self, planned: Plan[Action]) -> Plan[Action]:
         """If the plan waits for the Sentinels' decision, make those that cannot reach one stop monitoring."""
-        if not isinstance(planned, Round) or all(
-            wait.reason is not WaitReason.PRIMARY_UNDECIDED for wait in planned.waits
-        ):
+        if not isinstance(planned, Round) or WaitReason.PRIMARY_UNDECIDED not in {w.reason for w in planned.waits}:
             return planned
         stand_down_waits = [
             Wait(step.member, f"it has stopped monitoring {step.name}, which it cannot fail over")
@@ -378,7 +373,7 @@ class SentinelMode:
         ]
         return replace(planned, waits=(*stand_down_waits, *planned.waits))
 
-    def hand_over(self, to: Member, now: Member, context: SwitchoverContext) -> None:
+    def hand_over(self, to: Member, current: Member, context: SwitchoverContext) -> None:
         """Switch over through a Sentinel.
 
         If no Sentinel knows the servers yet, the servers switch over directly. This happens when Sentinels are added to
@@ -387,7 +382,7 @@ class SentinelMode:
         if not any(isinstance(item, SentinelView) and item.knows_servers for item in self._query_sentinels().values()):
             self._bypassed = True
             try:
-                context.converge(_until_switched(to, now), HANDOVER_S, wanted=to)
+                context.converge(_until_switched(to, current), HANDOVER_S, wanted=to)
             finally:
                 self._bypassed = False
             self.recorded = to.ordinal
@@ -423,12 +418,8 @@ class SentinelMode:
     def _stand_down_stalled(self) -> Sequence[StandDown]:
         """Execute the `StandDown` steps that have been planned for `sure_in_s` seconds. Return all planned ones."""
         work = self.work()
-        sentinel_plan, now = work.decide(work.look()), time.monotonic()
-        steps = (
-            [step for step in sentinel_plan.actions if isinstance(step, StandDown)]
-            if isinstance(sentinel_plan, Round)
-            else []
-        )
+        planned, now = work.decide(work.look()), time.monotonic()
+        steps = [step for step in planned.actions if isinstance(step, StandDown)] if isinstance(planned, Round) else []
         self._planned_since = {step: self._planned_since.get(step, now) for step in steps}
         due = [step for step, since in self._planned_since.items() if now - since >= step.sure_in_s]
         if due:

@@ -56,7 +56,7 @@ def test_a_stuck_roll_stops_at_the_first_pod_and_is_mended(both: Both) -> None:
             assert f"{dataset.name} is Failed" in failed.output or f"{dataset.name} is Degraded" in failed.output
             assert len(_uids(dataset) - uids(before[dataset.name])) == 1, "it stopped at the first"
         assert "nsufficient cpu" in failed.output
-        assert "won't come up again if they restart before this is mended" in failed.output
+        assert "will fail to start if they restart before this is fixed" in failed.output
         both.configure()
         both.stack.up(timeout_s=2 * REPAIR_TIMEOUT_S)
         both.ready()
@@ -105,7 +105,7 @@ def test_changed_passwords_of_sentinels_start_them_anew_and_nothing_else(dataset
     secret = dataset.stack.outputs()[dataset.name]["sentinelSecretName"]
     changed = {"operator": "another for operators", "password": "another for clients"}
     dataset.kube.patch("secrets", dataset.namespace, secret, {"stringData": changed})
-    assert "start Sentinels anew" in dataset.stack.run("preview").output
+    assert "restart Sentinels" in dataset.stack.run("preview").output
     with dataset.writing() as records:
         dataset.stack.up(timeout_s=360)
     assert dataset.missing(records) == []

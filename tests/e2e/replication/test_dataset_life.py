@@ -178,11 +178,11 @@ def test_sentinels_come_and_go_and_watch_another_instance_too(sandbox: Sandbox) 
     first = dataset.ready()
     with dataset.writing() as records:
         dataset.configure(sentinel=watching(replicas=5))
-        assert "add sentinel-3, sentinel-4, which monitor the primary" in dataset.stack.run("preview").output
+        assert "add Sentinels: sentinel-3, sentinel-4" in dataset.stack.run("preview").output
         dataset.stack.up(timeout_s=RECOVERY_TIMEOUT_S * 4)
         dataset.with_sentinels(5).ready()
         dataset.configure(sentinel=watching(replicas=3))
-        assert "release sentinel-3, sentinel-4, which the others forget" in dataset.stack.run("preview").output
+        assert "remove Sentinels: sentinel-3, sentinel-4" in dataset.stack.run("preview").output
         dataset.stack.up(timeout_s=RECOVERY_TIMEOUT_S * 4)
         last = dataset.ready()
     assert dataset.missing(records) == []

@@ -92,7 +92,7 @@ def test_a_roll_to_pods_that_find_no_room_stops_at_the_first_and_is_mended(sandb
     stack.configure({INSTANCE: tiny(resources=NO_ROOM, timeoutSeconds=30)})
     failed = stack.up(expect=-1, timeout_s=ROLL_S)
     assert "nsufficient cpu" in failed.output
-    assert "won't come up again if they restart before this is mended" in failed.output
+    assert "will fail to start if they restart before this is fixed" in failed.output
     assert len(set(uids(kube, namespace).values()) - set(before.values())) == 1, "it stopped at the first"
     assert client.lost(INSTANCE, written) == []
     roll(stack, tiny(resources=MORE_MEMORY))
@@ -116,7 +116,7 @@ def test_a_setting_that_could_not_be_tried_stops_a_roll_at_the_first_and_is_corr
     failed = stack.up(expect=-1, timeout_s=ROLL_S)
     assert "could not be tried" in failed.output
     assert "Failed to configure LOCALE" in failed.output, "the server's own words"
-    assert "won't come up again if they restart before this is mended" in failed.output
+    assert "will fail to start if they restart before this is fixed" in failed.output
     assert len(set(uids(kube, namespace).values()) - set(before.values())) == 1, "it stopped at the first"
     repaired = roll(stack, tiny(version="9.1"))
     assert "replaced Pod that was not running (CrashLoopBackOff)" in repaired.output

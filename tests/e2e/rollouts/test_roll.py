@@ -33,7 +33,7 @@ def uids(kube: Kube, namespace: str) -> dict[str, str]:
 
 def steps(done: Result) -> list[str]:
     """Return the rollout steps in the output, in order and without the duplicates in Pulumi's final summary."""
-    pattern = r"s\d+-\d+: (?:replaced Pod|take the primary's role over from s\d+-\d+)"
+    pattern = r"s\d+-\d+: (?:replaced Pod|switch over from s\d+-\d+)"
     return list(dict.fromkeys(re.findall(pattern, done.output)))
 
 
@@ -41,7 +41,7 @@ def in_order(lines: list[str]) -> Iterator[str]:
     """Yield each violation of the rollout order: replica, switchover, old primary, one shard at a time."""
     for shard in range(3):
         shard_lines = [line for line in lines if line.startswith(f"s{shard}-")]
-        kinds = ["role" if "role over" in line else "replace" for line in shard_lines]
+        kinds = ["role" if "switch over" in line else "replace" for line in shard_lines]
         if kinds != ["replace", "role", "replace"]:
             yield f"shard {shard}: {shard_lines}"
         elif not shard_lines[0].split(":")[0] == shard_lines[1].split(":")[0] != shard_lines[2].split(":")[0]:
@@ -119,7 +119,7 @@ def test_a_stuck_roll_stops_at_the_first_pod_and_a_corrected_config_mends_it(san
     with client.writing(INSTANCE) as record:
         failed = stack.up(expect=-1, timeout_s=ROLL_S)
     assert "image" in failed.output
-    assert "won't come up again if they restart before this is mended" in failed.output
+    assert "will fail to start if they restart before this is fixed" in failed.output
     after = uids(kube, namespace)
     replaced = [pod for pod, uid in after.items() if uid != before[pod]]
     assert len(replaced) == 1, "it stopped at the first"
@@ -134,7 +134,7 @@ def test_a_stuck_roll_stops_at_the_first_pod_and_a_corrected_config_mends_it(san
     stack.configure({INSTANCE: tiny(shards=2, resources=MORE_MEMORY)})
     repaired = stack.up(timeout_s=REPAIR_TIMEOUT_S)
     first = [line for line in repaired.output.splitlines() if "replaced Pod" in line][:2]
-    assert all("couldn't start" in line for line in first), first
+    assert all("was not running" in line for line in first), first
     probe.assert_ready(kube, namespace, INSTANCE, shards=2)
     assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
 
@@ -149,7 +149,7 @@ def test_the_only_copies_are_replaced_with_consent_alone(sandbox: Sandbox, kube:
     assert "allowDataLoss: true" in refused.output
     assert uids(kube, sandbox.namespace) == before
     result = roll(stack, tiny(replicas=0, restart="now", allowDataLoss=True))
-    assert "the data goes with the Pod" in result.output
+    assert "had the only copy of its data" in result.output
     probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1, replicas=0)
     assert not set(uids(kube, sandbox.namespace).values()) & set(before.values())
 
@@ -163,7 +163,7 @@ def test_fewer_replicas_never_cut_off_a_primary(sandbox: Sandbox, kube: Kube) ->
     written = client.write(INSTANCE, 500)
     stack.configure({INSTANCE: tiny(shards=2, replicas=1)})
     preview = stack.run("preview")
-    assert "move the role of s0-2, a primary, to a member that stays" in preview.output
+    assert "switch over from s0-2 to a replica" in preview.output
     with client.writing(INSTANCE) as record:
         stack.up(timeout_s=ROLL_S)
     nodes = probe.assert_ready(kube, namespace, INSTANCE, shards=2)
@@ -185,7 +185,7 @@ def test_an_upgrade_that_was_killed_is_finished_by_the_next_up(sandbox: Sandbox,
     stack.configure({INSTANCE: tiny(version="9.1")})
     with client.writing(INSTANCE) as record:
         running = stack.start("up", "--yes", "--skip-preview")
-        running.until(lambda mark: "role over" in mark, timeout_s=ROLL_S)
+        running.until(lambda mark: "(CLUSTER FAILOVER)" in mark, timeout_s=ROLL_S)
         running.kill()
         stack.cancel()
         stack.up(timeout_s=ROLL_S)

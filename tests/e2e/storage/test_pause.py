@@ -68,7 +68,7 @@ def test_it_stops_keeps_and_comes_back(sandbox: Sandbox, kube: Kube) -> None:
     assert set(preview.changes().values()) == {"update"}
     with client.writing(INSTANCE, most_gap_ms=None) as record:
         result = stack.up(timeout_s=PAUSE_S)
-    assert "all copies are equal: all 4 Pods may stop" in result.output
+    assert "caught up: all 4 Pods can stop" in result.output
     assert record.acknowledged, "it was written to until the end"
     assert_paused(stack, kube)
     assert everything(kube, namespace) == before, "nothing is replaced, and nothing gone"
@@ -85,7 +85,7 @@ def test_it_stops_keeps_and_comes_back(sandbox: Sandbox, kube: Kube) -> None:
     assert "Traceback" not in refused.output
 
     stack.configure({INSTANCE: {**config, "config": {"maxmemory-policy": "allkeys-lru"}}})
-    assert "start all 4 Pods, with the data that is on their 4 volumes" in stack.run("preview").output
+    assert "start all 4 Pods with the data on their 4 volumes" in stack.run("preview").output
     stack.up(timeout_s=PAUSE_S)
     after = probe.assert_ready(kube, namespace, INSTANCE, shards=2)
     assert ids(after) == ids(nodes)

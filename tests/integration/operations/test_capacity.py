@@ -67,7 +67,7 @@ def test_fewer_shards_are_refused_before_anything_is_written(stage: Stage) -> No
     """Pulumi had narrowed by then what the agents may touch: a shard that stayed had nobody to heal it."""
     objects = dict(stage.fake.objects)
     olds = {**stage.inputs(), "objects": [], "settings": {"maxmemory": LITTLE}}
-    with pytest.raises(Blocked, match=r"no shard was taken out: the slots do not fit .* shard 0 would need"):
+    with pytest.raises(Blocked, match=r"no shard was removed: the slots do not fit .* shard 0 would need"):
         PreflightProvider().update("id", olds, {**olds, "shards": 1.0})
     assert stage.fake.objects == objects
     PreflightProvider().update("id", olds, {**olds, "shards": 1.0, "settings": {"maxmemory": MUCH}})

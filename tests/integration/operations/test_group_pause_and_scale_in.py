@@ -250,7 +250,7 @@ def test_after_half_a_change_of_the_architecture_the_role_goes_to_who_decides_al
         containers = [{"name": "agent", "env": [{"name": "VALKEY_AUTOMATIC_FAILOVER", "value": "10"}]}]
         stage.fake.objects[f"{NAMESPACE}/pods/sessions-{member}"].setdefault("spec", {})["containers"] = containers
     if heir is None:
-        with pytest.raises(Blocked, match="a change of the architecture hasn't reached all Pods"):
+        with pytest.raises(Blocked, match="`architecture` has not reached all Pods"):
             prepare(stage, replicas=1.0)
     else:
         assert prepare(stage, replicas=1.0)
@@ -267,9 +267,9 @@ def test_no_member_goes_while_none_that_stays_is_in_sync(stage: Stage, monkeypat
     monkeypatch.setattr(scale_in, "SCALE_IN_TIMEOUT_S", 1.0)
     stage.create(primary_ordinal=2.0)
     stage.dataset.kill(FIRST)
-    with pytest.raises(Blocked, match="replicas can't be taken out now, and none was") as raised:
+    with pytest.raises(Blocked, match="no replica was removed") as raised:
         prepare(stage, replicas=0.0)
-    assert "then declare 0" in str(raised.value)
+    assert "`replicas: 0`" in str(raised.value)
     assert stage.dataset.told(THIRD)["role"] == "master"
 
 
@@ -309,13 +309,13 @@ def test_everything_is_brought_to_rest_before_the_pods_go(stage: Stage, capsys: 
     assert prepare(stage, paused=True)
     told = capsys.readouterr().err
     assert "to do: stop all 3 Pods; the data stays on their 3 volumes" in told
-    assert "all copies are equal: all 3 Pods may stop" in told
+    assert "caught up: all 3 Pods can stop" in told
     # Also who is given the role while the others stop takes no write.
     assert not any(takes_writes(stage, member) for member in (FIRST, SECOND, THIRD))
     assert json.loads(stage.fake.objects[DECLARED]["data"]["declared.json"])["paused"] is True
     # Taken back before a Pod went, all goes on.
     assert prepare(stage)
-    assert "to do: end a pause that no Pod was stopped for yet; writes that wait go on" in capsys.readouterr().err
+    assert "to do: cancel an unfinished pause" in capsys.readouterr().err
     assert takes_writes(stage, FIRST)
     assert json.loads(stage.fake.objects[DECLARED]["data"]["declared.json"])["paused"] is False
     assert not prepare(stage), "and then there is nothing to do"

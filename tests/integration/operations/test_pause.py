@@ -105,7 +105,7 @@ def test_everything_is_brought_to_rest_before_the_pods_go(
     assert prepare(scene, paused=True)
     told = capsys.readouterr().err
     assert "to do: stop all 6 Pods; the data stays on their 6 volumes" in told
-    assert "all copies are equal: all 6 Pods may stop" in told
+    assert "caught up: all 6 Pods can stop" in told
     assert not takes_writes(scene, primary)
     for member in EVERY:
         assert setting(scene, member, "cluster-replica-no-failover") == "yes"
@@ -137,7 +137,7 @@ def test_a_primary_whose_label_may_not_be_put_back_is_not_left_running(
     name = str(outs["primaries"]["s0"])
     del scene.fake.objects[f"{PODS}/{name}"]["metadata"]["labels"]["valkeyctl/shard"]
     scene.fake.fault = lambda method, path: 403 if method == "PATCH" and "/pods/" in path else None
-    with pytest.raises(Blocked, match=f"{name}.* run, and no primary of their shard answers"):
+    with pytest.raises(Blocked, match=f"no primary is reachable .*{name}"):
         prepare(scene, paused=True)
 
 
@@ -165,7 +165,7 @@ def test_taken_back_before_a_pod_went_all_goes_on(
     primary = Member(0, int(outs["primaries"]["s0"][-1]))
     prepare(scene, paused=True)
     assert prepare(scene, paused=False)
-    assert "to do: end a pause that no Pod was stopped for yet; writes that wait go on" in capsys.readouterr().err
+    assert "to do: cancel an unfinished pause" in capsys.readouterr().err
     assert takes_writes(scene, primary)
     assert not told_agents(scene).paused
     assert json.loads(scene.status["declared"])["paused"] is False
@@ -271,7 +271,7 @@ def test_a_replica_that_does_not_come_is_told_of_and_not_waited_for_for_ever(
     scene.fleet.stop(replica)
     assert prepare(scene, paused=True)
     told = capsys.readouterr().err
-    assert f"it is paused as it is: {replica}: wait until it has all that" in told
+    assert f"not in sync: {replica}: wait until it has all that" in told
     assert not takes_writes(scene, Member(1, 1 - replica.ordinal))
 
 
@@ -284,7 +284,7 @@ def test_a_shard_whose_primary_does_not_answer_is_not_stopped(
     for member in frozen:
         scene.fleet.servers[member].freeze()
     try:
-        with pytest.raises(Blocked, match=r"sessions-s2-0, sessions-s2-1 run, and no primary of their shard answers"):
+        with pytest.raises(Blocked, match=r"no primary is reachable .* sessions-s2-0, sessions-s2-1"):
             prepare(scene, paused=True)
     finally:
         for member in frozen:
@@ -299,7 +299,7 @@ def test_copies_that_cannot_be_made_equal_leave_all_as_it_was(
     scene, outs = formed
     monkeypatch.setattr(pause, "CATCH_UP_TIMEOUT_S", 0.0)
     monkeypatch.setattr(pause, "disk_troubles", lambda *_: {Member(0, 0): "the append-only file has a fault"})
-    with pytest.raises(Blocked, match="it can't be paused now"):
+    with pytest.raises(Blocked, match="cannot pause"):
         prepare(scene, paused=True)
     assert not told_agents(scene).paused
     assert json.loads(scene.status["declared"])["paused"] is False

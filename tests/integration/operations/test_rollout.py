@@ -170,7 +170,7 @@ def test_a_stuck_roll_stops_at_the_first_pod_and_a_corrected_one_mends_it_though
     told = str(raised.value)
     assert "Pods cannot start: sessions-s0-1" in told, "it ended over that, and not when its time was up"
     assert f"sessions-s0-1: {why[0]} ({why[1]})" in told
-    assert "won't come up again if they restart before this is mended: s0-0 (the only copy of its shard" in told
+    assert "will fail to start if they restart before this is fixed: s0-0 (only reachable copy)" in told
     assert "s1-0 (primary)" in told
     assert list(stage.sets.revisions().values()).count(BAD) == 1, "it stopped at the first Pod"
 
@@ -182,7 +182,7 @@ def test_a_stuck_roll_stops_at_the_first_pod_and_a_corrected_one_mends_it_though
     outs = stage.update(workload_revision=BETTER)
     assert outs["phase"] == "Ready"
     assert set(stage.sets.revisions().values()) == {BETTER}
-    first = [line for line in stage.rolled() if "couldn't start" in line]
+    first = [line for line in stage.rolled() if "was not running" in line]
     assert first == [f"{member}: replaced Pod that was not running ({why[0]})" for member in ("s0-1", "s1-1")]
 
 
@@ -262,14 +262,14 @@ def test_a_budget_is_waited_for_and_said(
     stage.sets.declare("r2")
     assert stage.update(workload_revision="r2")["phase"] == "Ready"
     assert asked[:4] == [f"{PODS}/sessions-s0-1"] * 4
-    assert "sessions-s0-1 may not be evicted yet: " in capsys.readouterr().err
+    assert "waiting to evict Pod sessions-s0-1: " in capsys.readouterr().err
 
 
 def test_a_budget_that_never_agrees_ends_it(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rollout, "EVICTION_TIMEOUT_S", 1.0)
     stage.fake.budget = lambda _path: "The disruption budget theirs needs 6 healthy pods and has 6 currently"
     stage.sets.declare("r2")
-    with pytest.raises(ConvergeFailed, match=r"sessions-s0-1 couldn't be evicted for 1 s.*budget theirs") as raised:
+    with pytest.raises(ConvergeFailed, match=r"sessions-s0-1 was refused for 1 s.*budget theirs") as raised:
         stage.update(workload_revision="r2")
     assert "kubectl get pods" in str(raised.value)
     assert set(stage.sets.revisions().values()) == {GOOD}
@@ -355,7 +355,7 @@ def test_a_controller_that_takes_no_notice_is_told_of(stage: Stage, monkeypatch:
     monkeypatch.setattr(rollout, "CONTROLLER_TIMEOUT_S", 0.5)
     one = stage.fake.objects[f"{SETS}/sessions-s1"]
     one["metadata"]["generation"], one["status"]["observedGeneration"] = 2, 1
-    with pytest.raises(ConvergeFailed, match="hasn't taken notice of sessions-s1"):
+    with pytest.raises(ConvergeFailed, match="did not observe sessions-s1"):
         stage.update(workload_revision="r2")
 
 
@@ -474,7 +474,7 @@ def test_who_may_not_read_nodes_has_roles_spread_over_them_by_name(
     outs = crowded.update(**SPREAD)
     on = [CROWDED[pod.removeprefix("sessions-")] for pod in outs["primaries"].values()]
     assert len(set(on)) == 3
-    assert "nodes may not be read (`get` on `nodes`)" in capsys.readouterr().err
+    assert "RBAC does not allow `get` on `nodes`" in capsys.readouterr().err
     assert SlotAssignmentProvider().diff("id", crowded.outs, crowded.inputs(**SPREAD)).changes is False
 
 
@@ -498,7 +498,7 @@ def test_a_primary_that_is_to_go_hands_over_before_anything_shrinks(
     wide.update(primary_ordinals={"1": 2.0})
     olds, news = prepared(wide, replicas=2.0), prepared(wide, replicas=1.0)
     assert PreflightProvider().diff("id", olds, news).changes
-    assert "to do: move the role of s1-2, a primary, to a member that stays" in capsys.readouterr().err
+    assert "to do: switch over from s1-2 to a replica" in capsys.readouterr().err
     with Writer(wide.fleet) as writer:
         PreflightProvider().update("id", olds, news)
     role = str(wide.fleet.ask(Member(1, 2), "INFO", "replication"))

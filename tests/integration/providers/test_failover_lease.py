@@ -181,7 +181,7 @@ def test_newer_writes_of_a_lost_primary_are_given_up_by_consent_alone(
     with Agents(stage) as agents:
         stage.create()
         stage.dataset.kill(FIRST)
-        with pytest.raises(ConvergeFailed, match=r"s0-0 comes back, which may have writes .*`allowDataLoss: true`"):
+        with pytest.raises(ConvergeFailed, match=r"s0-0 may have unreplicated writes.*`allowDataLoss: true`"):
             stage.update(timeout_s=5.0)
         assert agents.promoted == [FIRST]
         with pytest.raises(ConvergeFailed, match="s0-0: wait until it answers"):
@@ -216,7 +216,7 @@ def test_a_wish_that_nobody_fulfils_is_taken_back_and_told(stage: Stage, monkeyp
     monkeypatch.setattr(switchover, "HANDOVER_S", 1.0)
     with Agents(stage):
         stage.create()
-    with pytest.raises(ConvergeFailed, match="the role didn't move from s0-0 to s0-1"):
+    with pytest.raises(ConvergeFailed, match="switchover from s0-0 to s0-1 did not finish"):
         stage.update(primary_ordinal=1.0)
     assert "valkeyctl/primary-wish" not in stage.fake.objects[LEASE]["metadata"]["annotations"]
 

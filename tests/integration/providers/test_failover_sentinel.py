@@ -408,9 +408,7 @@ def test_the_set_waits_for_all_to_answer_and_is_started_anew_with_a_changed_pass
     assert SentinelMonitorProvider().diff("id", made.outs or {}, declared).changes is False
     keep_passwords(stage.fake, "changed by hand")
     assert SentinelMonitorProvider().diff("id", made.outs or {}, declared).changes is True
-    line = (
-        "start Sentinels anew, whose password has changed in their Secret: sentinel-2, then sentinel-1, then sentinel-0"
-    )
+    line = "restart Sentinels to load the changed password: sentinel-2, then sentinel-1, then sentinel-0"
     assert line in capsys.readouterr().err
     # None of them is before the servers let in who has the new one.
     monitored_servers = {"volumes": [{"name": "sentinel", "secret": {"secretName": "sessions-sentinel"}}]}

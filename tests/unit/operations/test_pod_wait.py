@@ -47,7 +47,7 @@ def test_it_ends_when_its_time_is_over_and_no_sooner(clock: list[float], reason:
     # A StatefulSet that went meanwhile, or was scaled, is put right by the next run: there is nothing to correct.
     by_itself = reason in (NO_WORKLOAD, SCALED_DOWN)
     replaced = not by_itself and reason != NOT_SELECTED
-    assert ("run it again: these Pods are then replaced" in str(raised.value)) is replaced
+    assert ("which replaces these Pods" in str(raised.value)) is replaced
     assert ("`pulumi up --refresh`" in str(raised.value)) is by_itself
 
 

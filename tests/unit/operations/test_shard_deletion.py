@@ -74,7 +74,7 @@ def test_a_shard_that_owns_slots_stays_whichever_member_has_them() -> None:
 
 
 def test_a_shard_that_does_not_answer_stays() -> None:
-    assert "s2-1 did not answer" in deletion_blocker(2, ShardState({S2_0: node(S2_0, "")}, unreachable=(S2_1,)))
+    assert "s2-1 did not respond" in deletion_blocker(2, ShardState({S2_0: node(S2_0, "")}, unreachable=(S2_1,)))
 
 
 @pytest.fixture(scope="module")
@@ -86,7 +86,7 @@ def three() -> View:
 def test_a_pod_that_never_started_keeps_no_shard_whose_slots_are_all_elsewhere(three: View) -> None:
     s3_0 = Member(3, 0)
     assert deletion_blocker(3, shard_state_of(3, {s3_0}, three)) == ""
-    assert "s3-0 did not answer" in deletion_blocker(3, shard_state_of(3, {s3_0}, absent(three, Member(1, 0))))
+    assert "s3-0 did not respond" in deletion_blocker(3, shard_state_of(3, {s3_0}, absent(three, Member(1, 0))))
 
 
 @pytest.mark.parametrize("silence", [absent, unreachable])
@@ -95,13 +95,13 @@ def test_the_owner_whose_answer_is_missing_is_named_and_waited_for(
 ) -> None:
     """A replica's would change nothing."""
     facts = shard_state_of(3, {Member(3, 0)}, silence(silence(three, Member(1, 0)), S2_1))
-    assert deletion_blocker(3, facts).endswith("s3-0 did not answer, nor did s1-0, to say whose the slots are")
+    assert deletion_blocker(3, facts).endswith("s3-0 did not respond, and neither did the other slot owners s1-0")
     assert facts.inconclusive
 
 
 def test_a_silent_shard_that_others_know_as_an_owner_is_refused_at_once(three: View) -> None:
     facts = shard_state_of(2, {S2_0, S2_1}, absent(three, S2_0, S2_1, Member(1, 0)))
-    assert deletion_blocker(2, facts) == "shard s2 may still hold data: s2-0, s2-1 did not answer"
+    assert deletion_blocker(2, facts) == "shard s2 may still hold data: s2-0, s2-1 did not respond"
     assert not facts.inconclusive
 
 
@@ -122,7 +122,7 @@ def test_one_that_others_believe_to_own_slots_keeps_it(three: View) -> None:
     """It took them with a newer epoch, and the former owner hasn't heard."""
     taker = stranger(7, slots=SlotSet.span(0, 9), host="sessions-s3-0.x")
     heard = add_peer(three, taker, [Member(2, 1)])
-    assert "s3-0 did not answer" in deletion_blocker(3, shard_state_of(3, {Member(3, 0)}, heard))
+    assert "s3-0 did not respond" in deletion_blocker(3, shard_state_of(3, {Member(3, 0)}, heard))
 
 
 NEW = (Member(3, 0), Member(3, 1))
@@ -149,9 +149,9 @@ def test_a_shard_that_is_being_given_its_first_slots_stays(since_9: bool) -> Non
     """It owns none yet, and is the only one that has the keys which were sent."""
     seen = cut_short(since_9=since_9).view()
     assert not any(seen.nodes[member].slots for member in NEW)
-    assert "shard s3 still holds data: it is being given " in deletion_blocker(3, shard_state_of(3, NEW, seen))
+    assert "shard s3 still holds data: it is importing " in deletion_blocker(3, shard_state_of(3, NEW, seen))
     silent = absent(seen, *NEW)
-    assert "s3-0, s3-1 did not answer" in deletion_blocker(3, shard_state_of(3, NEW, silent)), (
+    assert "s3-0, s3-1 did not respond" in deletion_blocker(3, shard_state_of(3, NEW, silent)), (
         "the giver owns them, and all others"
     )
 
@@ -162,7 +162,7 @@ def test_one_to_which_another_shard_sends_clients_stays(three: View) -> None:
     seen = View({**three.outcomes, NEW[0]: replace(taker, slots=SlotSet(), keys=0)})
     assert deletion_blocker(3, shard_state_of(3, NEW[:1], seen)) == ""
     told = deletion_blocker(3, shard_state_of(3, NEW[:1], change(seen, Member(0, 0), migrating={7: "new"})))
-    assert told == "shard s3 still holds data: it is being given slot 7"
+    assert told == "shard s3 still holds data: it is importing slot 7"
 
 
 def test_keys_without_a_slot_keep_a_shard_where_they_are_no_copies() -> None:
@@ -224,7 +224,8 @@ def test_a_silent_shard_of_a_formed_instance_is_kept_with_the_way_out(fake: Fake
     with pytest.raises(ShardStillNeeded) as raised:
         release(place(fake))
     told = str(raised.value)
-    assert "valkey/sessions-s2: shard s2 may still hold data: s2-0, s2-1 did not answer" in told
+    assert told.startswith("valkey/sessions-s2: ")
+    assert "shard s2 may still hold data: s2-0, s2-1 did not respond" in told
     assert "kubectl -n valkey patch configmap sessions-status" in told
     assert isinstance(raised.value, ValkeyctlError)
 
@@ -233,7 +234,7 @@ def test_silence_is_waited_out_for_a_while_and_that_is_told(fake: FakeApi) -> No
     formed(fake)
     fake.put(f"{SETS}/sessions-s2", workload(2))
     told: list[str] = []
-    with pytest.raises(ShardStillNeeded, match="s2-0, s2-1 did not answer"):
+    with pytest.raises(ShardStillNeeded, match="s2-0, s2-1 did not respond"):
         require_release(place(fake), 2, None, waiting=lambda _: None, patience_s=1)
 
     def give_up(line: str) -> None:
@@ -241,13 +242,13 @@ def test_silence_is_waited_out_for_a_while_and_that_is_told(fake: FakeApi) -> No
         formed(fake, destroying="true")
 
     require_release(place(fake), 2, None, waiting=give_up)  # each look is a whole new one
-    assert told == ["shard s2 may still hold data: s2-0, s2-1 did not answer; asking again for up to 30 s"]
+    assert told == ["shard s2 may still hold data: s2-0, s2-1 did not respond; retrying for up to 30 s"]
 
 
 def test_a_shard_that_somebody_scaled_to_nothing_is_kept(fake: FakeApi) -> None:
     formed(fake)
     fake.put(f"{SETS}/sessions-s2", workload(2, replicas=0))
-    with pytest.raises(ShardStillNeeded, match="s2-0 did not answer"):
+    with pytest.raises(ShardStillNeeded, match="s2-0 did not respond"):
         release(place(fake))
 
 

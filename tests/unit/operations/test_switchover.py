@@ -30,10 +30,10 @@ class Watched(SentinelMode):
         nobody: Any = None
         side: Any = SimpleNamespace(spec=views.SPEC)
         super().__init__(side, nobody, nobody, nobody, recorded=A.ordinal)
-        self._word, self._asked_at = word_of(views.SPEC, BEFORE.outcomes), time.monotonic()
+        self._reported, self._read_at = word_of(views.SPEC, BEFORE.outcomes), time.monotonic()
         self.now = now
 
-    def _told(self) -> Mapping[Member, SentinelOutcome]:
+    def _query_sentinels(self) -> Mapping[Member, SentinelOutcome]:
         return self.now.outcomes
 
 
