@@ -8,18 +8,22 @@ Each component takes a frozen pydantic model of arguments, such as `ClusterArgs(
 docs/reference/stack-config.md for all fields.
 """
 
+from collections.abc import Callable, Mapping
+
+from pulumi import ResourceOptions
+
 from valkeyctl.providers import Connection, Namespace
 
 from .args.cluster import ClusterArgs, Migration, Rollout, Takeover
 from .args.instance import Agent, AgentResources, Amounts, Auth, Persistence, Resources, SecretKey
-from .args.replication import AutomaticFailover, FailoverArgs, Handover, ReplicaArgs
+from .args.replication import AutomaticFailover, FailoverArgs, Handover, ReplicaArgs, watched_by
 from .args.scheduling import Toleration
 from .args.sentinel import Sentinel, SentinelArgs, SentinelReference, SentinelResources
+from .base import Args
 from .cluster import ValkeyCluster
-from .factory import make, make_all
 from .manifests.tls import Tls
 from .provider import ManagedProvider
-from .replication import ValkeyFailover, ValkeyReplica
+from .replication import ValkeyDataset, ValkeyFailover, ValkeyReplica
 from .sentinel import ValkeySentinel
 
 __all__ = [
@@ -54,3 +58,38 @@ __all__ = [
     "make",
     "make_all",
 ]
+
+
+Instance = ValkeyCluster | ValkeyFailover | ValkeyReplica
+
+
+def make(name: str, args: Args, opts: ResourceOptions | None = None) -> Instance:
+    """Create a `ValkeyCluster`, `ValkeyFailover` or `ValkeyReplica`, depending on the type of `args`.
+
+    Raises pulumi.RunError in the same cases as the component's constructor.
+    """
+    if isinstance(args, ClusterArgs):
+        return ValkeyCluster(name, args, opts)
+    return ValkeyFailover(name, args, opts) if isinstance(args, FailoverArgs) else ValkeyReplica(name, args, opts)
+
+
+def make_all(instances: Mapping[str, Args], options: Callable[[str], ResourceOptions]) -> dict[str, Instance]:
+    """Create a component for each instance, and return the components by name in the order of `instances`.
+
+    An instance that references the Sentinels of another one in `instances` depends on those Sentinels, so Pulumi
+    creates it after them and deletes it before them.
+
+    Args:
+        instances: Map from instance name to its arguments.
+        options: Function that returns the resource options for an instance name.
+
+    Raises:
+        pulumi.RunError: See `make`.
+    """
+    components: dict[str, Instance] = {}
+    for name in sorted(instances, key=lambda name: watched_by(instances[name]) in instances):
+        owner, opts = components.get(watched_by(instances[name])), options(name)
+        if isinstance(owner, ValkeyDataset) and owner.watchers is not None:
+            opts = ResourceOptions.merge(opts, ResourceOptions(depends_on=[owner.watchers]))
+        components[name] = make(name, instances[name], opts)
+    return {name: components[name] for name in instances}

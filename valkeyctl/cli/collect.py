@@ -25,7 +25,7 @@ from valkeyctl.dataplane.slots import Layout, planned_layout
 from valkeyctl.dataplane.view import Condition, NodeView, Phase, Role, Status, View
 from valkeyctl.kube.client import Api, Object, path_of
 from valkeyctl.kube.desired_state import DesiredState, read_desired_state
-from valkeyctl.kube.discovery import Directory
+from valkeyctl.kube.discovery import Directory, running_pods
 from valkeyctl.kube.errors import ApiForbidden, DesiredStateError, KubeError
 from valkeyctl.kube.labels import (
     CLUSTER,
@@ -42,17 +42,17 @@ from valkeyctl.kube.lock import held_by
 from valkeyctl.kube.pod_diagnosis import (
     advice,
     logs_to_read,
+    paused_condition,
     pending_roll,
     pod_conditions,
     remarks,
     trouble,
     why_silent,
 )
-from valkeyctl.kube.pods import PodFacts, on_lost_nodes, pod_facts
+from valkeyctl.kube.pods import PodFacts, on_lost_nodes, pod_facts, read_nodes, with_orphans, zones_of
 from valkeyctl.kube.portforward import dialer_for
 from valkeyctl.kube.secrets import mounted_password, read_credentials
 from valkeyctl.kube.status import InstanceStatus, parse_status
-from valkeyctl.kube.workloads import paused_condition, read_nodes, running_pods, with_orphans, zones_of
 
 _MAX_PARALLEL = 4
 NOT_DECLARED = "not declared any more: the next `pulumi up` deletes it"

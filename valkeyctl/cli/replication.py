@@ -16,7 +16,7 @@ from valkeyctl.dataplane.view import Absent, Role
 from valkeyctl.kube.desired_state import DesiredState, Members
 from valkeyctl.kube.discovery import Directory, SentinelDirectory
 from valkeyctl.kube.pod_diagnosis import remarks, why_silent
-from valkeyctl.kube.pods import PodFacts, sentinel_facts
+from valkeyctl.kube.pods import PodFacts, pod_facts
 from valkeyctl.kube.portforward import dialer_for
 from valkeyctl.kube.replication import ReplicationObservation, look_at, side_of, watch_in_status
 from valkeyctl.kube.secrets import read_credentials
@@ -99,7 +99,7 @@ def facts_of_sentinels(seen: ReplicationObservation) -> list[PodFacts]:
     """Read the Pod state of the desired Sentinels. Returns [] if they have no known StatefulSet. Raises KubeError."""
     if seen.side is None or not isinstance(seen.side.directory, SentinelDirectory):
         return []
-    facts = sentinel_facts(seen.side.directory, seen.side.spec.declared)
+    facts = pod_facts(seen.side.directory, seen.side.spec.declared)
     # This instance's `pulumi up` does not replace the Pods of a shared Sentinel set, so do not report them as outdated.
     return facts if seen.side.watch.own else [replace(fact, outdated=False) for fact in facts]
 

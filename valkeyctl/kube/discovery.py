@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from http import HTTPStatus
+from typing import Generic, TypeVar
 
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import CLIENT_PORT, Endpoint, Member, Spec, member_of_host, pod_name
@@ -16,60 +18,115 @@ from valkeyctl.kube.client import Api, Object, age_s, path_of, terminating
 from valkeyctl.kube.errors import ApiForbidden
 from valkeyctl.kube.labels import SERVER_CONTAINER, SERVES_ON_ANNOTATION, bus_port, pod_host, selector, workload_name
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Discovery of members by label selector.
+M = TypeVar("M", bound=Member)
 
 
-@dataclass(frozen=True)
-class Directory:
-    """Discovery of an instance's Pods by label. Implements the data plane's `Directory`, without caching.
+class PodDirectory(ABC, Generic[M]):
+    """Discovery of the Pods of some StatefulSets. Implements the data plane's `Directory`.
 
-    The methods raise KubeError if a request fails. An unreachable API server never yields an empty result.
+    A subclass determines how the objects are read and how the Pods are named. The methods raise KubeError if a request
+    fails. An unreachable API server never yields an empty result.
     """
 
-    api: Api
-    namespace: str
-    instance: str
-    port: int = 6379
+    def __init__(self, api: Api, namespace: str, port: int) -> None:
+        self.api, self.namespace, self.port = api, namespace, port
 
     def __call__(self) -> Mapping[Member, Endpoint]:
-        """Return the endpoints of the members whose server container is running."""
+        """Return the endpoints of the members that may be reachable."""
         found = (self._endpoint(pod) for pod in self.pods())
         return {endpoint.member: endpoint for endpoint in found if endpoint is not None}
 
+    def there(self) -> tuple[M, ...]:
+        """Return the sorted members that a StatefulSet's `replicas` asks for or that still have a Pod."""
+        requested = map(self._member_named, _requested_pods(self.workloads()))
+        existing = map(self.member_of, self.pods())
+        return tuple(sorted({member for member in (*requested, *existing) if member is not None}))
+
+    def member_of(self, pod: Object) -> M | None:
+        """Return the member that the Pod is, or None. Its name must match, and its StatefulSet must control it."""
+        member = self._member_named(str(pod["metadata"]["name"]))
+        return member if member is not None and _is_controlled_by(pod, self.workload_of(member)) else None
+
+    @abstractmethod
+    def pods(self) -> list[Object]:
+        """Read the Pods that the StatefulSets control, in any state."""
+
+    @abstractmethod
+    def workloads(self) -> list[Object]:
+        """Read the StatefulSets that exist."""
+
+    @abstractmethod
+    def workload_of(self, member: M) -> str:
+        """Return the name of the member's StatefulSet."""
+
+    @abstractmethod
+    def _member_named(self, pod: str) -> M | None:
+        """Return the member that has this Pod name, if any."""
+
+    @abstractmethod
+    def _endpoint(self, pod: Object) -> Endpoint | None:
+        """Return the Pod's endpoint, or None if no connection should be attempted."""
+
+    def _list_pods(self, label_selector: str) -> list[Object]:
+        pods = self.api.items(path_of("v1", "pods", self.namespace), {"labelSelector": label_selector})
+        return [pod for pod in pods if self.member_of(pod) is not None]
+
+
+def _requested_pods(workloads: Iterable[Object]) -> set[str]:
+    """Return the names of the Pods that the StatefulSets' `replicas` ask for."""
+    return {
+        f"{workload['metadata']['name']}-{ordinal}"
+        for workload in workloads
+        for ordinal in range(int((workload.get("spec") or {}).get("replicas") or 0))
+    }
+
+
+def _is_controlled_by(pod: Object, workload: str) -> bool:
+    """Return whether the StatefulSet controls the Pod. A foreign Pod may have the same labels, or the same name."""
+    owners = pod["metadata"].get("ownerReferences") or []
+    return any((o.get("kind"), o.get("name")) == ("StatefulSet", workload) and o.get("controller") for o in owners)
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Discovery of an instance's members.
+
+
+class Directory(PodDirectory[Member]):
+    """Discovery of an instance's Pods by label, without caching. A Pod has an endpoint while its server is running."""
+
+    def __init__(self, api: Api, namespace: str, instance: str, port: int = CLIENT_PORT) -> None:
+        super().__init__(api, namespace, port)
+        self.instance = instance
+
     def pods(self) -> list[Object]:
         """List the Pods that the instance's StatefulSets control, in any state."""
-        path = path_of("v1", "pods", self.namespace)
-        pods = self.api.items(path, {"labelSelector": selector(self.instance)})
-        return [pod for pod in pods if self.member_of(pod) is not None]
+        return self._list_pods(selector(self.instance))
 
     def workloads(self) -> list[Object]:
         """List the instance's StatefulSets."""
         path = path_of("apps/v1", "statefulsets", self.namespace)
         return self.api.items(path, {"labelSelector": selector(self.instance)})
 
+    def workload_of(self, member: Member) -> str:
+        """Return the name of the StatefulSet of the member's shard."""
+        return workload_name(self.instance, member.shard)
+
     def beyond(self, shards: int) -> tuple[Member, ...]:
         """Return the existing members of shard number `shards` and higher, which a scale-in to `shards` removes."""
-        return tuple(sorted(member for member in self.there() if member.shard >= shards))
+        return tuple(member for member in self.there() if member.shard >= shards)
 
-    def there(self) -> frozenset[Member]:
-        """Return the members that a StatefulSet's `replicas` asks for or that still have a Pod."""
-        desired = {
-            Member(shard, ordinal)
-            for workload in self.workloads()
-            if (shard := shard_of(str(workload["metadata"]["name"]), self.instance)) is not None
-            for ordinal in range(int((workload.get("spec") or {}).get("replicas") or 0))
-        }
-        with_pod = {member for pod in self.pods() if (member := self.member_of(pod)) is not None}
-        return frozenset(desired | with_pod)
-
-    def member_of(self, pod: Object) -> Member | None:
-        """Return the member of this instance that the Pod is, or None. See the function `member_of`."""
-        return member_of(pod, self.instance)
+    def _member_named(self, pod: str) -> Member | None:
+        return _member_named(pod, self.instance)
 
     def _endpoint(self, pod: Object) -> Endpoint | None:
         found = endpoint_of(pod, self.namespace, self.instance, self.port)
         return found if server_runs(pod.get("status") or {}) else None
+
+
+def running_pods(directory: Directory) -> tuple[str, ...]:
+    """Return the sorted names of the Pods that exist in any state or that a StatefulSet's `replicas` asks for."""
+    requested = _requested_pods(directory.workloads())
+    return tuple(sorted({str(pod["metadata"]["name"]) for pod in directory.pods()} | requested))
 
 
 def shard_of(workload: str, instance: str) -> int | None:
@@ -84,17 +141,13 @@ def member_of(pod: Object, instance: str) -> Member | None:
     The name must match, and the Pod's controller must be that shard's StatefulSet. This prevents connections to a
     foreign Pod that only carries the instance's labels.
     """
-    name = str(pod["metadata"]["name"])
-    member = member_of_host(instance, name)
-    if member is None or name != f"{instance}-{member}":
-        return None
-    owners = pod["metadata"].get("ownerReferences") or []
-    expected_owner = ("StatefulSet", workload_name(instance, member.shard))
-    return (
-        member
-        if any((o.get("kind"), o.get("name")) == expected_owner and o.get("controller") for o in owners)
-        else None
-    )
+    member = _member_named(str(pod["metadata"]["name"]), instance)
+    return member if member is not None and _is_controlled_by(pod, workload_name(instance, member.shard)) else None
+
+
+def _member_named(pod: str, instance: str) -> Member | None:
+    member = member_of_host(instance, pod)
+    return member if member is not None and pod == pod_name(instance, member) else None
 
 
 def endpoint_of(pod: Object, namespace: str, instance: str, port: int) -> Endpoint | None:
@@ -144,20 +197,19 @@ def server_has_run(status: Object) -> bool:
 # Discovery of members by Pod name, for agents. Their Role allows `get` on named Pods, but not `list`.
 
 #: How long a Pod with an address is cached. The address changes only when the Pod is replaced.
-SETTLED_S = 1.0
+FOUND_TTL_S = 1.0
 #: How long the absence of a Pod or of its address is cached.
-MISSING_S = 0.25
+MISSING_TTL_S = 0.25
 #: The rate limit in Pod reads per second, which extends the two intervals above for a large instance.
-MOST_PER_S = 50
+MAX_READS_PER_S = 50
 _MAX_PARALLEL = 8
 
 
-class NamedDirectory:
-    """Cached discovery of the desired members' Pods by name. Implements the data plane's `Directory`.
+class NamedDirectory(Directory):
+    """A `Directory` that gets the desired members' objects by name instead of listing them, and caches the Pods.
 
     A Pod has an endpoint as soon as it has an address, even if Kubernetes does not yet report its server as running.
-    Connecting to the server settles that. The methods raise KubeError if a request fails. An unreachable API server
-    never yields an empty result.
+    Connecting to the server settles that.
 
     With `partly`, Pods that RBAC forbids reading are skipped, unless all of them are forbidden. During a scale-in,
     `pulumi up` narrows the agents' Role before it updates the desired state, and may fail or be killed in between.
@@ -174,38 +226,34 @@ class NamedDirectory:
         partly: bool = False,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
-        self.api, self.namespace, self.instance, self.port = api, namespace, instance, port
+        super().__init__(api, namespace, instance, port)
         self.members = members
         self._allow_partial, self._now = partly, now
         self._forbidden: dict[str, ApiForbidden] = {}
         self._pods: dict[Member, Object | None] = {}
-        self._endpoints: dict[Member, Endpoint] = {}
+        self._addressed: set[Member] = set()
         self._read_at: dict[Member, float] = {}
 
-    def __call__(self) -> Mapping[Member, Endpoint]:
-        """Return the members' endpoints, after reading each Pod that is not cached or whose cache entry has expired."""
+    def pods(self) -> list[Object]:
+        """Read each Pod that is not cached or whose cache entry has expired, and return the Pods in any state."""
         now, never = self._now(), float("-inf")
-        missing = len(self.members) - len(self._endpoints)
-        settled_s = max(SETTLED_S, len(self._endpoints) / MOST_PER_S)
-        missing_s = max(MISSING_S, missing / MOST_PER_S)
+        missing = len(self.members) - len(self._addressed)
+        found_ttl_s = max(FOUND_TTL_S, len(self._addressed) / MAX_READS_PER_S)
+        missing_ttl_s = max(MISSING_TTL_S, missing / MAX_READS_PER_S)
         self._read(
             [
                 member
                 for member in self.members
-                if now - self._read_at.get(member, never) >= (settled_s if member in self._endpoints else missing_s)
+                if now - self._read_at.get(member, never)
+                >= (found_ttl_s if member in self._addressed else missing_ttl_s)
             ]
         )
-        return dict(self._endpoints)
+        return [pod for pod in self._pods.values() if pod is not None and self.member_of(pod) is not None]
 
     @property
     def withheld(self) -> tuple[Member, ...]:
         """The members whose Pods RBAC forbids reading. It is unknown whether these Pods exist."""
         return tuple(member for member in self.members if self._path(member) in self._forbidden)
-
-    def pods(self) -> list[Object]:
-        """Refresh expired cache entries, and return the desired members' Pods in any state."""
-        self()
-        return [pod for pod in self._pods.values() if pod is not None and self.member_of(pod) is not None]
 
     def dying(self) -> frozenset[Member]:
         """Return the members whose Pod is terminating and whose server container is still reported as running.
@@ -222,9 +270,8 @@ class NamedDirectory:
         found = self._find_all([path_of("apps/v1", "statefulsets", self.namespace, name) for name in names])
         return [workload for workload in found if workload is not None]
 
-    def member_of(self, pod: Object) -> Member | None:
-        """Return the member of this instance that the Pod is, or None. See the function `member_of`."""
-        return member_of(pod, self.instance)
+    def _endpoint(self, pod: Object) -> Endpoint | None:
+        return endpoint_of(pod, self.namespace, self.instance, self.port)
 
     def _read(self, members: Collection[Member]) -> None:
         found = self._find_all([self._path(member) for member in members])
@@ -232,11 +279,10 @@ class NamedDirectory:
             raise next(iter(self._forbidden.values()))
         for member, pod in zip(members, found, strict=True):
             self._pods[member], self._read_at[member] = pod, self._now()
-            endpoint = None if pod is None else endpoint_of(pod, self.namespace, self.instance, self.port)
-            if endpoint is None:
-                self._endpoints.pop(member, None)
+            if pod is None or self._endpoint(pod) is None:
+                self._addressed.discard(member)
             else:
-                self._endpoints[member] = endpoint
+                self._addressed.add(member)
 
     def _path(self, member: Member) -> str:
         return path_of("v1", "pods", self.namespace, pod_name(self.instance, member))
@@ -265,58 +311,44 @@ class NamedDirectory:
 # Discovery of Sentinels.
 
 
-@dataclass(frozen=True)
-class SentinelDirectory:
-    """Discovery of the Pods of the Sentinel StatefulSet `set_name`. Implements the data plane's `Directory`.
+class SentinelDirectory(PodDirectory[Sentinel]):
+    """Discovery of the Pods of the Sentinel StatefulSet `set_name`, without caching.
 
-    Nothing is cached. The methods raise KubeError if a request fails. An unreachable API server never yields an empty
-    result.
+    A Pod has an endpoint if it is running, has an address and is not terminating.
     """
 
-    api: Api
-    namespace: str
-    set_name: str
-    port: int = SENTINEL_PORT
-
-    def __call__(self) -> Mapping[Member, Endpoint]:
-        """Return the endpoints of the Sentinels whose Pod is running, has an address and is not terminating."""
-        found = (self._endpoint(pod) for pod in self.pods())
-        return {endpoint.member: endpoint for endpoint in found if endpoint is not None}
+    def __init__(self, api: Api, namespace: str, set_name: str, port: int = SENTINEL_PORT) -> None:
+        super().__init__(api, namespace, port)
+        self.set_name = set_name
 
     def workload(self) -> Object | None:
         """Read the StatefulSet. Returns None if it does not exist."""
         return self.api.find(path_of("apps/v1", "statefulsets", self.namespace, self.set_name))
 
+    def workloads(self) -> list[Object]:
+        """Read the StatefulSet, as a list of at most one item."""
+        workload = self.workload()
+        return [] if workload is None else [workload]
+
+    def workload_of(self, member: Sentinel) -> str:  # noqa: ARG002 - all Sentinels are in one StatefulSet
+        """Return the name of the StatefulSet."""
+        return self.set_name
+
     def pods(self) -> list[Object]:
         """List the Pods that the StatefulSet controls, in any state."""
-        workload = self.workload()
-        labels = ((workload or {}).get("spec") or {}).get("selector", {}).get("matchLabels") or {}
-        if not labels:
-            return []
+        labels = ((self.workload() or {}).get("spec") or {}).get("selector", {}).get("matchLabels") or {}
         label_selector = ",".join(f"{name}={value}" for name, value in sorted(labels.items()))
-        pods = self.api.items(path_of("v1", "pods", self.namespace), {"labelSelector": label_selector})
-        return [pod for pod in pods if self.member_of(pod) is not None]
+        return self._list_pods(label_selector) if label_selector else []
 
-    def there(self) -> tuple[Sentinel, ...]:
-        """Return the Sentinels that the StatefulSet's `replicas` asks for or that still have a Pod."""
-        workload = self.workload() or {}
-        desired = {sentinel(ordinal) for ordinal in range(int((workload.get("spec") or {}).get("replicas") or 0))}
-        return tuple(sorted(desired | {member for pod in self.pods() if (member := self.member_of(pod)) is not None}))
-
-    def member_of(self, pod: Object) -> Sentinel | None:
-        """Return the Sentinel that the Pod is, or None if this StatefulSet does not control it."""
-        text = str(pod["metadata"]["name"]).removeprefix(f"{self.set_name}-")
-        owners = pod["metadata"].get("ownerReferences") or []
-        controlled = any(
-            (o.get("kind"), o.get("name")) == ("StatefulSet", self.set_name) and o.get("controller") for o in owners
-        )
-        return sentinel(int(text)) if controlled and text.isdigit() else None
+    def _member_named(self, pod: str) -> Sentinel | None:
+        ordinal = pod.removeprefix(f"{self.set_name}-")
+        return sentinel(int(ordinal)) if ordinal.isdecimal() else None
 
     def _endpoint(self, pod: Object) -> Endpoint | None:
         member, status = self.member_of(pod), pod.get("status") or {}
         address = status.get("podIP")
         running = any("running" in (c.get("state") or {}) for c in status.get("containerStatuses") or [])
-        if member is None or not address or not running or pod["metadata"].get("deletionTimestamp"):
+        if member is None or not address or not running or terminating(pod):
             return None
         name = str(pod["metadata"]["name"])
         host = f"{name}.{self.set_name}.{self.namespace}.svc"
@@ -334,16 +366,16 @@ class SentinelHosts:
         return {sentinel(ordinal): _sentinel_endpoint(ordinal, address) for ordinal, address in enumerate(self.hosts)}
 
 
-def _sentinel_endpoint(ordinal: int, told: str) -> Endpoint:
-    host, _, port = told.rpartition(":")
-    return Endpoint(sentinel(ordinal), told, host, host.strip("[]"), int(port))
+def _sentinel_endpoint(ordinal: int, address: str) -> Endpoint:
+    host, _, port = address.rpartition(":")
+    return Endpoint(sentinel(ordinal), address, host, host.strip("[]"), int(port))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Unresponsive members that cannot hold data. Without volumes, data is lost with the Pod.
 
 
-def with_blank(spec: Spec, view: View, directory: Directory | NamedDirectory) -> View:
+def with_blank(spec: Spec, view: View, directory: Directory) -> View:
     """Return the view with `blank` set to the unresponsive members that cannot hold data.
 
     These are the members whose Pod is gone or has never started its server. A terminating Pod does not qualify: its

@@ -240,3 +240,13 @@ def _condition(kind: str, failing: Sequence[PodFacts], fallback: str) -> Conditi
     first = next((fact.reason for fact in failing if fact.reason), fallback)
     more = f"; and {len(lines) - _CAUSES_SHOWN} more causes" if len(lines) > _CAUSES_SHOWN else ""
     return Condition(kind, Status.FALSE, first, "; ".join(lines[:_CAUSES_SHOWN]) + more)
+
+
+def paused_condition(running: Sequence[str]) -> Condition:
+    """Return the Paused condition, which is true if `running` (see `discovery.running_pods`) is empty."""
+    if not running:
+        return Condition("Paused", Status.TRUE, "NoPods", "all Pods are stopped; their volumes stay")
+    more = f" and {len(running) - _NAMES_SHOWN} more" if len(running) > _NAMES_SHOWN else ""
+    return Condition(
+        "Paused", Status.FALSE, "PodsRun", f"declared, but not done: {', '.join(running[:_NAMES_SHOWN])}{more}"
+    )

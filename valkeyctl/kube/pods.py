@@ -1,18 +1,25 @@
-"""The state of an instance's Pods according to Kubernetes, including why a Pod is missing or not running."""
+"""An instance's Pods according to Kubernetes: their state, their placement on nodes, and their eviction."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
+from http import HTTPStatus
 from typing import Any, NamedTuple
 
 from valkeyctl.dataplane.model import Member, one_line, so_many
-from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.kube.client import Api, Object, age_s, path_of, terminating
-from valkeyctl.kube.discovery import Directory, NamedDirectory, SentinelDirectory, server_runs
-from valkeyctl.kube.errors import ApiForbidden
-from valkeyctl.kube.labels import REVISION_ANNOTATION, ZONE_LABEL, workload_name
+from valkeyctl.kube.discovery import Directory, M, PodDirectory, server_runs
+from valkeyctl.kube.errors import ApiBusy, ApiConflict, ApiForbidden, ApiNotFound
+from valkeyctl.kube.labels import (
+    INSTANCE_LABEL,
+    NAME_LABEL,
+    REVISION_ANNOTATION,
+    SENTINEL_NAME,
+    ZONE_LABEL,
+)
 
 NO_WORKLOAD = "NoStatefulSet"
 #: The StatefulSet was scaled below the desired number of Pods.
@@ -73,7 +80,7 @@ class PodFacts:
         overdue: The Pod is still terminating well after its grace period.
         killed: The time and restart count of a recent OOM kill, if the container is running again.
         made_at: The Pod's `creationTimestamp`.
-        orphaned: The Pod exists without its StatefulSet. See `workloads.with_orphans`.
+        orphaned: The Pod exists without its StatefulSet. See `with_orphans`.
         out_of_memory: The container that `reason` refers to last terminated with the reason OOMKilled.
     """
 
@@ -109,35 +116,18 @@ class PodFacts:
         return self.reason in STUCK_REASONS
 
 
-def pod_facts(directory: Directory | NamedDirectory, members: Iterable[Member]) -> list[PodFacts]:
-    """Read the Pod state of each member, in the given order. Raises KubeError if a request fails."""
+def pod_facts(directory: PodDirectory[M], members: Iterable[M]) -> list[PodFacts]:
+    """Read the Pod state of each member or Sentinel, in the given order. Raises KubeError if a request fails."""
     pods = {directory.member_of(pod): pod for pod in directory.pods()}
-    workloads = {str(w["metadata"]["name"]): w for w in directory.workloads()}
+    workloads = {str(workload["metadata"]["name"]): workload for workload in directory.workloads()}
     members = list(members)
-    missing = _Missing(directory.api, directory.namespace, members)
-    facts: list[PodFacts] = []
+    missing = _MissingPods(directory.api, directory.namespace, members)
+    states: list[PodFacts] = []
     for member in members:
-        name = workload_name(directory.instance, member.shard)
+        name = directory.workload_of(member)
         workload, pod = workloads.get(name), pods.get(member)
-        facts.append(
-            missing.facts_of(member, f"{directory.instance}-{member}", name, workload)
-            if pod is None
-            else facts_of(member, pod, workload)
-        )
-    return facts
-
-
-def sentinel_facts(directory: SentinelDirectory, declared: Sequence[Sentinel]) -> list[PodFacts]:
-    """Read the Pod state of each desired Sentinel, in the given order. Raises KubeError if a request fails."""
-    workload, name = directory.workload(), directory.set_name
-    pods = {directory.member_of(pod): pod for pod in directory.pods()}
-    missing = _Missing(directory.api, directory.namespace, declared)
-    return [
-        facts_of(sentinel, pods[sentinel], workload)
-        if sentinel in pods
-        else missing.facts_of(sentinel, f"{name}-{sentinel.ordinal}", name, workload)
-        for sentinel in declared
-    ]
+        states.append(missing.state_of(member, name, workload) if pod is None else facts_of(member, pod, workload))
+    return states
 
 
 def facts_of(member: Member, pod: Object, workload: Object | None) -> PodFacts:
@@ -262,7 +252,7 @@ def _image_of(pod: Object, container: str) -> str:
 
 
 @dataclass
-class _Missing:
+class _MissingPods:
     """Diagnosis of desired Pods that are missing. Reads each StatefulSet's Events at most once."""
 
     api: Api
@@ -270,8 +260,9 @@ class _Missing:
     declared: Sequence[Member]
     _refused: dict[str, str] = field(default_factory=dict[str, str])
 
-    def facts_of(self, member: Member, pod: str, name: str, workload: Object | None) -> PodFacts:
+    def state_of(self, member: Member, name: str, workload: Object | None) -> PodFacts:
         """Return the facts of a missing Pod. `workload` is the StatefulSet `name`, or None if that does not exist."""
+        pod = f"{name}-{member.ordinal}"
         absent = PodFacts(member, pod, "Absent", namespace=self.namespace)
         if workload is None:
             return replace(absent, reason=NO_WORKLOAD, message=f"StatefulSet {name} does not exist")
@@ -403,3 +394,154 @@ def _ended(terminated: Object) -> str:
 
 def _one_line(text: object) -> str:
     return one_line(str(text or ""), _MAX_MESSAGE_LENGTH)
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Pod replacement: by eviction, which respects PodDisruptionBudgets, or by direct deletion.
+
+
+def evict(api: Api, namespace: str, pod: str, *, uid: str) -> str:
+    """Evict the Pod if it still has this UID. Idempotent.
+
+    Returns "" if the eviction was accepted or the Pod is already gone. Otherwise returns the API server's reason for
+    refusing it for now. Raises ApiForbidden without `create` on `pods/eviction`, or another KubeError.
+    """
+    body: Object = {
+        "apiVersion": "policy/v1",
+        "kind": "Eviction",
+        "metadata": {"name": pod, "namespace": namespace},
+        "deleteOptions": {"preconditions": {"uid": uid}},
+    }
+    try:
+        api.create(f"{path_of('v1', 'pods', namespace, pod)}/eviction", body)
+    except (ApiNotFound, ApiConflict):
+        return ""  # The Pod is gone or has been replaced.
+    except ApiBusy as error:
+        if error.status != HTTPStatus.TOO_MANY_REQUESTS:
+            raise
+        return error.server_message or error.problem
+    return ""
+
+
+def delete_now(api: Api, namespace: str, pod: str, *, uid: str) -> None:
+    """Delete the Pod if it still has this UID, bypassing PodDisruptionBudgets. Idempotent.
+
+    Use this only if its server is not running, or a plan has established that the deletion is safe.
+    """
+    try:
+        api.delete(path_of("v1", "pods", namespace, pod), uid=uid)
+    except ApiConflict:
+        return  # The Pod has been replaced.
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Orphaned Pods, left by `kubectl delete statefulset --cascade=orphan`.
+#
+# They keep running with their data. They are neither treated as members nor deleted until their StatefulSet is back.
+
+
+@dataclass(frozen=True, order=True)
+class Orphan:
+    """An orphaned Pod. `workload` is the name of the StatefulSet that created it."""
+
+    workload: str
+    ordinal: int
+    uid: str
+
+    @property
+    def pod(self) -> str:
+        """The Pod's name."""
+        return f"{self.workload}-{self.ordinal}"
+
+
+def find_orphans(api: Api, namespace: str, name: str, is_ours: Callable[[str], bool]) -> list[Orphan]:
+    """List the orphaned Pods of the instance or Sentinel set `name`, sorted. Read-only.
+
+    `is_ours` selects the relevant StatefulSets by name. Raises KubeError if a request fails.
+    """
+    pods = api.items(
+        path_of("v1", "pods", namespace), {"labelSelector": f"{INSTANCE_LABEL}={name}"}, metadata_only=True
+    )
+    unowned = [orphan for orphan in map(_as_orphan, pods) if orphan is not None and is_ours(orphan.workload)]
+    # If the StatefulSet exists, it has either released a Pod that lost a label or is about to adopt the Pod.
+    deleted = {
+        workload
+        for workload in {orphan.workload for orphan in unowned}
+        if api.find(path_of("apps/v1", "statefulsets", namespace, workload)) is None
+    }
+    return sorted(orphan for orphan in unowned if orphan.workload in deleted)
+
+
+def with_orphans(api: Api, namespace: str, instance: str, facts: Sequence[PodFacts]) -> list[PodFacts]:
+    """Return the facts with `orphaned` set for Pods that outlived their StatefulSet. Raises KubeError on failure."""
+    deleted = {fact.pod.rpartition("-")[0] for fact in facts if fact.reason == NO_WORKLOAD}
+    orphaned = (
+        {orphan.pod for orphan in find_orphans(api, namespace, instance, deleted.__contains__)}
+        if deleted
+        else set[str]()
+    )
+    return [
+        replace(fact, orphaned=True, message=f"{fact.message}; the Pod is still there, and isn't asked without it")
+        if fact.pod in orphaned
+        else fact
+        for fact in facts
+    ]
+
+
+def _as_orphan(pod: Object) -> Orphan | None:
+    """Return an Orphan for a non-terminating server or Sentinel Pod that a StatefulSet created and nothing owns."""
+    metadata = pod["metadata"]
+    workload, _, ordinal = str(metadata["name"]).rpartition("-")
+    if metadata.get("ownerReferences") or terminating(pod) or not made_by(pod, workload):
+        return None
+    recognized = (metadata.get("labels") or {}).get(NAME_LABEL) in ("valkey", SENTINEL_NAME) and ordinal.isdecimal()
+    return Orphan(workload, int(ordinal), str(metadata.get("uid") or "")) if recognized else None
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The placement of an instance's Pods on Kubernetes nodes and in zones.
+
+_MAX_PARALLEL = 8
+
+
+@dataclass(frozen=True)
+class Placement:
+    """The Kubernetes nodes and zones of an instance's members.
+
+    Attributes:
+        nodes: The node of each scheduled member.
+        zones: The zone of each node whose zone is known.
+        may_read: False if a zone had to be read from a Node object and RBAC forbade that.
+    """
+
+    nodes: Mapping[Member, str] = field(default_factory=dict[Member, str])
+    zones: Mapping[str, str] = field(default_factory=dict[str, str])
+    may_read: bool = True
+
+
+def placement_of(api: Api, facts: Sequence[PodFacts]) -> Placement:
+    """Return the nodes and zones of these Pods.
+
+    Since Kubernetes 1.35, Pods carry their node's zone label. On older versions the zone is read from the Node, and
+    stays unknown if RBAC forbids that. Raises KubeError for other API failures.
+    """
+    nodes = {fact.member: fact.node for fact in facts if fact.node}
+    zones = {fact.node: fact.zone for fact in facts if fact.node and fact.zone}
+    try:
+        zones |= zones_of(read_nodes(api, (name for name in nodes.values() if name not in zones)))
+    except ApiForbidden:
+        return Placement(nodes, zones, may_read=False)
+    return Placement(nodes, zones)
+
+
+def read_nodes(api: Api, names: Iterable[str]) -> list[Object]:
+    """Read the named Nodes that exist, in parallel. Raises ApiForbidden without permission, or another KubeError."""
+    with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
+        found = pool.map(api.find, [path_of("v1", "nodes", None, name) for name in sorted(set(names))])
+        return [node for node in found if node is not None]
+
+
+def zones_of(nodes: Iterable[Object]) -> dict[str, str]:
+    """Return the zone of each Node that has a zone label, by node name."""
+    pairs = ((str(node["metadata"]["name"]), (node["metadata"].get("labels") or {}).get(ZONE_LABEL)) for node in nodes)
+    return {name: str(zone) for name, zone in pairs if zone}

@@ -15,12 +15,11 @@ from valkeyctl.dataplane.slots import describe_layout
 from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.client import Api, Object
 from valkeyctl.kube.desired_state import DesiredState, write_desired_state
-from valkeyctl.kube.discovery import Directory
+from valkeyctl.kube.discovery import Directory, running_pods
 from valkeyctl.kube.errors import KubeError
-from valkeyctl.kube.pod_diagnosis import trouble, with_pods
+from valkeyctl.kube.pod_diagnosis import paused_condition, trouble, with_pods
 from valkeyctl.kube.pods import TERMINATING, pod_facts
 from valkeyctl.kube.status import FailureDetails, InstanceStatus, Recorder, read_status, write_status
-from valkeyctl.kube.workloads import paused_condition, running_pods
 from valkeyctl.operations.drift import Observation, Seen, is_told, short, unreachable
 from valkeyctl.operations.progress import ConvergeFailed, Engine
 from valkeyctl.operations.props import Declaration, Place, place_outputs

@@ -13,8 +13,7 @@ from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import MAX_REPLICAS, Member, Spec
 from valkeyctl.dataplane.plan import Done
 from valkeyctl.dataplane.view import View
-from valkeyctl.kube.pods import PodFacts
-from valkeyctl.kube.workloads import Placement, placement_of
+from valkeyctl.kube.pods import Placement, PodFacts, placement_of
 from valkeyctl.operations.session import Session
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -26,8 +26,7 @@ from valkeyctl.dataplane.view import View
 from valkeyctl.kube.client import Api, Object, path_of
 from valkeyctl.kube.discovery import Directory
 from valkeyctl.kube.labels import SERVER_CONTAINER, config_name
-from valkeyctl.kube.pods import PodFacts, pod_facts
-from valkeyctl.kube.workloads import delete_now, evict
+from valkeyctl.kube.pods import PodFacts, delete_now, evict, pod_facts
 from valkeyctl.operations.primary_placement import with_roles
 from valkeyctl.operations.progress import MORE_TIME
 from valkeyctl.operations.props import Place

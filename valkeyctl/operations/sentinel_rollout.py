@@ -27,7 +27,7 @@ from valkeyctl.kube.client import Object, path_of, terminating
 from valkeyctl.kube.discovery import SentinelDirectory, endpoint_of, server_runs
 from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL
 from valkeyctl.kube.pod_diagnosis import advice, trouble, with_pods
-from valkeyctl.kube.pods import PodFacts, sentinel_facts
+from valkeyctl.kube.pods import PodFacts, pod_facts
 from valkeyctl.kube.portforward import dialer_for
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.operations.pod_wait import PodStartDeadline, put_back_labels
@@ -302,7 +302,7 @@ class SentinelSet:
 
     def pods(self) -> list[PodFacts]:
         """Return the state of the desired Sentinels' Pods. Raises KubeError."""
-        return sentinel_facts(self.directory, self.desired)
+        return pod_facts(self.directory, self.desired)
 
 
 def sentinel_set_of(props: Props) -> SentinelSet:

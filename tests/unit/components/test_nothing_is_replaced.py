@@ -8,9 +8,8 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 import pytest
 
-from components import Connection
+from components import Connection, make
 from components.args.defaults import INSTANCES, placed
-from components.factory import make
 from tests.unit.components.recording import Program, Registered, record
 from valkeyctl.providers.agent_bundle import Bundle
 

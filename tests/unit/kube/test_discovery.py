@@ -14,8 +14,7 @@ from valkeyctl.kube.discovery import Directory
 from valkeyctl.kube.errors import ApiBusy
 from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, SERVES_ON_ANNOTATION, SHARD_LABEL, bus_port
 from valkeyctl.kube.pod_diagnosis import advice, pod_conditions, remarks, trouble
-from valkeyctl.kube.pods import PodFacts, facts_of, on_lost_nodes, pod_facts
-from valkeyctl.kube.workloads import with_orphans
+from valkeyctl.kube.pods import PodFacts, facts_of, on_lost_nodes, pod_facts, with_orphans
 
 MEMBERS = [Member(shard, ordinal) for shard in range(2) for ordinal in range(2)]
 

@@ -6,7 +6,7 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, unschedulable, waiting, workload
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.client import Api
-from valkeyctl.kube.discovery import MISSING_S, SETTLED_S, NamedDirectory
+from valkeyctl.kube.discovery import FOUND_TTL_S, MISSING_TTL_S, NamedDirectory
 from valkeyctl.kube.errors import ApiBusy, ApiForbidden
 from valkeyctl.kube.pods import pod_facts
 
@@ -52,10 +52,10 @@ def test_pods_are_read_by_name_and_not_again_before_they_are_old(
     fake.seen.clear()
     directory()
     assert fake.seen == []
-    clock.now += MISSING_S
+    clock.now += MISSING_TTL_S
     directory()
     assert fake.seen == [("GET", f"{PODS}/sessions-s1-1")], "one that is missing is looked for again soon"
-    clock.now += SETTLED_S
+    clock.now += FOUND_TTL_S
     directory()
     assert len(fake.seen) == 1 + len(MEMBERS)
 
@@ -65,10 +65,10 @@ def test_a_pod_that_came_back_is_found_at_its_new_address(
 ) -> None:
     directory()
     del fake.objects[f"{PODS}/sessions-s0-1"]
-    clock.now += SETTLED_S
+    clock.now += FOUND_TTL_S
     assert Member(0, 1) not in directory()
     fake.put(f"{PODS}/sessions-s0-1", pod(0, 1, podIP="10.9.9.9", containerStatuses=[]))
-    clock.now += MISSING_S
+    clock.now += MISSING_TTL_S
     assert directory()[Member(0, 1)].address == "10.9.9.9", "before Kubernetes has noticed that its server runs"
 
 
@@ -121,10 +121,10 @@ def test_a_large_instance_is_read_slowly(api: Api, fake: FakeApi, clock: Clock) 
         fake.put(f"{PODS}/sessions-{member}", pod(member.shard))
     directory = NamedDirectory(api, "valkey", "sessions", many, now=clock)
     assert len(directory()) == 100
-    clock.now += SETTLED_S
+    clock.now += FOUND_TTL_S
     directory()
     assert len(fake.seen) == 100
-    clock.now += SETTLED_S
+    clock.now += FOUND_TTL_S
     directory()
     assert len(fake.seen) == 200
 

@@ -8,7 +8,7 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
 from valkeyctl.kube.client import connect
 from valkeyctl.kube.errors import ApiBusy, ApiForbidden
-from valkeyctl.kube.workloads import delete_now, evict
+from valkeyctl.kube.pods import delete_now, evict
 
 PATH = f"{PODS}/sessions-s0-1"
 

@@ -7,8 +7,7 @@ from tests.unit.kube.pod_builders import Object, pod, unschedulable
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.errors import ApiError
-from valkeyctl.kube.pods import PodFacts, facts_of
-from valkeyctl.kube.workloads import Placement, placement_of
+from valkeyctl.kube.pods import Placement, PodFacts, facts_of, placement_of
 
 ZONE = "topology.kubernetes.io/zone"
 NODES = {Member(0, 0): "node1", Member(1, 0): "node2", Member(2, 0): "node3"}

@@ -16,7 +16,7 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.plan import Done, Round
 from valkeyctl.dataplane.steps import Switchover
 from valkeyctl.dataplane.view import ReplicaLink
-from valkeyctl.kube.workloads import Placement
+from valkeyctl.kube.pods import Placement
 from valkeyctl.operations.primary_placement import ShardRoles, spread, with_spread_primaries
 
 Table = dict[int, list[str]]

@@ -32,9 +32,8 @@ from valkeyctl.kube.desired_state import DesiredState
 from valkeyctl.kube.discovery import Directory
 from valkeyctl.kube.errors import ApiBusy
 from valkeyctl.kube.pod_diagnosis import advice, trouble, why_silent
-from valkeyctl.kube.pods import PodFacts
+from valkeyctl.kube.pods import PodFacts, evict
 from valkeyctl.kube.status import FailureDetails, InstanceStatus, read_status
-from valkeyctl.kube.workloads import evict
 from valkeyctl.operations import paused, update
 from valkeyctl.operations.progress import ProgressReporter
 from valkeyctl.operations.props import Place

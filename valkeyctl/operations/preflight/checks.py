@@ -25,9 +25,9 @@ from valkeyctl.kube.labels import (
     status_name,
 )
 from valkeyctl.kube.ownership import Wanted, find, owner_of, refuse_foreign
+from valkeyctl.kube.pods import Orphan, delete_now, find_orphans
 from valkeyctl.kube.secrets import running_servers, runs
 from valkeyctl.kube.status import parse_status, read_status
-from valkeyctl.kube.workloads import Orphan, delete_now, find_orphans
 from valkeyctl.operations.drift import refuse_downgrade, refuse_other_password
 from valkeyctl.operations.preflight.immutable import (
     ChangeRefused,

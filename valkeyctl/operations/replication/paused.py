@@ -13,8 +13,8 @@ from valkeyctl.kube.client import Api
 from valkeyctl.kube.desired_state import write_desired_state
 from valkeyctl.kube.endpointslices import Wanted, write_endpoints
 from valkeyctl.kube.errors import ApiNotFound
+from valkeyctl.kube.pod_diagnosis import paused_condition
 from valkeyctl.kube.status import InstanceStatus, write_status
-from valkeyctl.kube.workloads import paused_condition
 from valkeyctl.operations.drift import Observation, short
 from valkeyctl.operations.paused import Rest, look_at_rest, rest
 from valkeyctl.operations.progress import Engine
