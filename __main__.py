@@ -13,7 +13,7 @@ namespace = Namespace(
     namespace=settings.namespace,
     owner=f"{pulumi.get_organization()}/{pulumi.get_project()}/{pulumi.get_stack()}",
     instances=sorted(settings.instances),
-    watched=settings.watched_from_elsewhere,
+    sentinel_owners=settings.external_sentinel_owners,
 )
 
 

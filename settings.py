@@ -17,17 +17,26 @@ import pulumi
 from pydantic import AfterValidator, Field, ValidationError
 
 from components.args.defaults import (
-    OF_ONE_INSTANCE,
+    NOT_IN_DEFAULTS,
     AnyInstance,
     Instance,
     InstanceArgs,
     is_default,
-    placed,
+    to_args,
     with_defaults,
 )
 from components.args.instance import secret_problem
-from components.args.replication import referred, sentinel_problems, watched_by
-from components.args.validation import Model, Problem, fail, in_order, refuse, render_path, tell, unknown_key
+from components.args.replication import resolve_references, sentinel_problems, watched_by
+from components.args.validation import (
+    Model,
+    Problem,
+    fail,
+    format_errors,
+    natural_sort,
+    raise_problems,
+    render_path,
+    unknown_key,
+)
 from components.args.validation import Path as KeyPath
 from components.names import collisions, instance_name_problem, namespace_problem
 from valkeyctl.kube.kubeconfig import is_contents
@@ -37,7 +46,7 @@ from valkeyctl.providers.pulumi_compat import EXIT_ERROR_LOGGED, read_stack_conf
 PROJECT = "valkey"
 
 
-def _name(value: str) -> str:
+def _non_empty(value: str) -> str:
     return fail("must not be empty") if not value.strip() else value
 
 
@@ -56,7 +65,7 @@ def _instance_name(value: str) -> str:
 class Kubernetes(Model):
     """The `valkey:kubernetes` key: the namespace of the instances, and the connection to the Kubernetes cluster."""
 
-    context: Annotated[str, AfterValidator(_name)] | None = Field(
+    context: Annotated[str, AfterValidator(_non_empty)] | None = Field(
         default=None,
         description="Kubeconfig context. Set it so that switching contexts cannot redirect `pulumi up` to another "
         "cluster. Defaults to the current context.",
@@ -67,7 +76,7 @@ class Kubernetes(Model):
         "`restricted` Pod Security Standard, and `pulumi destroy` removes it unless it contains objects that must be "
         "kept.",
     )
-    kubeconfig: Annotated[str, AfterValidator(_name)] | None = Field(
+    kubeconfig: Annotated[str, AfterValidator(_non_empty)] | None = Field(
         default=None,
         description="Path to a kubeconfig, or its contents as a secret (`pulumi config set --secret --path`). "
         "Defaults to `$KUBECONFIG`, then `~/.kube/config`, then the ServiceAccount of the Pod in which Pulumi runs.",
@@ -79,10 +88,10 @@ class Kubernetes(Model):
     )
 
 
-def _apart(instances: dict[str, AnyInstance]) -> dict[str, AnyInstance]:
+def _validate_instances(instances: dict[str, AnyInstance]) -> dict[str, AnyInstance]:
     """Check object names and Sentinel references across instances, and return them with the references resolved."""
     name_collisions = (
-        Problem((other,), other, f"its name and that of {one} are too much alike: both have or can grow to have {name}")
+        Problem((other,), other, f"the name conflicts with instance {one}: both reserve the object name {name}")
         for one, other, name in collisions({name: instance.architecture for name, instance in instances.items()})
     )
     secrets = (
@@ -90,12 +99,12 @@ def _apart(instances: dict[str, AnyInstance]) -> dict[str, AnyInstance]:
         for name, instance in instances.items()
         for problem in secret_problem(name, instance)
     )
-    refuse([*name_collisions, *secrets, *sentinel_problems(instances)])
-    return referred(instances)
+    raise_problems([*name_collisions, *secrets, *sentinel_problems(instances)])
+    return resolve_references(instances)
 
 
-def _shared(defaults: dict[str, Any]) -> dict[str, Any]:
-    refuse(Problem((key,), defaults[key], reason) for key, reason in OF_ONE_INSTANCE.items() if key in defaults)
+def _validate_defaults(defaults: dict[str, Any]) -> dict[str, Any]:
+    raise_problems(Problem((key,), defaults[key], reason) for key, reason in NOT_IN_DEFAULTS.items() if key in defaults)
     return defaults
 
 
@@ -103,7 +112,7 @@ class StackConfig(Model):
     """All keys in the `valkey` namespace of the stack config."""
 
     kubernetes: Kubernetes = Field(default=Kubernetes(), description="Kubernetes cluster and namespace to deploy to.")
-    defaults: Annotated[dict[str, Any], AfterValidator(_shared)] = Field(
+    defaults: Annotated[dict[str, Any], AfterValidator(_validate_defaults)] = Field(
         default={},
         description="Default values for all instances: any instance key except `slots`, `primaries`, `primary` and "
         "`handover`. A key is ignored for instances whose topology does not support it, provided that another "
@@ -111,7 +120,7 @@ class StackConfig(Model):
     )
     instances: Annotated[
         dict[Annotated[str, AfterValidator(_instance_name)], Instance],
-        AfterValidator(_apart),
+        AfterValidator(_validate_instances),
     ] = Field(description="Map from instance name to instance spec.")
 
 
@@ -132,7 +141,7 @@ class Settings:
     protected: frozenset[str] = frozenset()
 
     @property
-    def watched_from_elsewhere(self) -> dict[str, str]:
+    def external_sentinel_owners(self) -> dict[str, str]:
         """Map from each instance that references Sentinels outside this stack to the owner of those Sentinels."""
         found = {name: watched_by(instance) for name, instance in self.instances.items()}
         return {name: owner for name, owner in found.items() if owner and owner not in self.instances}
@@ -168,13 +177,13 @@ def parse(values: Mapping[str, str], secret: frozenset[str] = frozenset()) -> tu
         del raw["instances"]
     hidden = {field for field in raw if f"{PROJECT}:{field}" in secret}
     try:
-        config = StackConfig.model_validate(_merged(raw), by_alias=True, by_name=False)
+        config = StackConfig.model_validate(_apply_defaults(raw), by_alias=True, by_name=False)
     except ValidationError as error:
-        return in_order(problems + _format_errors(error, hidden, raw)), None
+        return natural_sort(problems + _format_errors(error, hidden, raw)), None
     return (problems, None) if problems else ([], _settings(config))
 
 
-def _merged(raw: Mapping[str, Any]) -> dict[str, Any]:
+def _apply_defaults(raw: Mapping[str, Any]) -> dict[str, Any]:
     """Return the config with the defaults merged into each instance. Non-map values are left for validation."""
     defaults, instances = raw.get("defaults"), raw.get("instances")
     if not isinstance(defaults, dict) or not isinstance(instances, dict):
@@ -193,7 +202,7 @@ def _settings(config: StackConfig) -> Settings:
         connection=connection,
         namespace=kubernetes.namespace,
         instances={
-            name: placed(instance, namespace=kubernetes.namespace, connection=connection)
+            name: to_args(instance, namespace=kubernetes.namespace, connection=connection)
             for name, instance in config.instances.items()
         },
         protected=frozenset(name for name, instance in config.instances.items() if instance.protect),
@@ -201,7 +210,7 @@ def _settings(config: StackConfig) -> Settings:
 
 
 def _format_errors(error: ValidationError, hidden: set[str], raw: Mapping[str, Any]) -> list[str]:
-    def written_at(path: KeyPath) -> KeyPath:
+    def source_path(path: KeyPath) -> KeyPath:
         """Return the path at which the user wrote a value: under the instance, or under `defaults`."""
         if path[:1] != ("instances",) or len(path) < 3:
             return path
@@ -211,8 +220,10 @@ def _format_errors(error: ValidationError, hidden: set[str], raw: Mapping[str, A
     # Secret defaults are merged into the instances, so the instances' values must be hidden too.
     hide = hidden | {"instances"} if "defaults" in hidden else hidden
     example = f"pulumi config set --path {PROJECT}:instances.sessions.shards 3"
-    no_instances = f"no instance is declared; try `{example}`, or `pulumi destroy` to delete all"
-    lines = tell(error, StackConfig, "", hide=hide, written_at=written_at, if_missing={("instances",): no_instances})
+    no_instances = f"no instance is declared; try `{example}`, or `pulumi destroy` to delete all instances"
+    lines = format_errors(
+        error, StackConfig, "", hide=hide, source_path=source_path, if_missing={("instances",): no_instances}
+    )
     return [f"{PROJECT}:{line}" for line in lines]
 
 
@@ -222,6 +233,6 @@ def _key_problem(key: str) -> str:
     if namespace == PROJECT and name not in StackConfig.model_fields:
         return f"{key}: {unknown_key(name, StackConfig.model_fields)}"
     if namespace == "kubernetes":
-        fix = f"write {PROJECT}:kubernetes.{name}" if name in Kubernetes.model_fields else "remove it"
-        return f"{render_path('', (key,)) if not name else key}: has no effect here; {fix}"
+        fix = f"set {PROJECT}:kubernetes.{name}" if name in Kubernetes.model_fields else "remove it"
+        return f"{render_path('', (key,)) if not name else key}: is ignored by this program; {fix}"
     return ""

@@ -20,7 +20,7 @@ from bench.baseline.common import export_manifests
 from bench.namespaces import baseline_namespace, temporary_sandbox
 from bench.record import argument_parser, core_ms, print_sample, save
 from bench.table import Row, report
-from components.config.versions import DEFAULT_LINE
+from components.config.versions import DEFAULT_VERSION
 from tests.e2e.harness import dataset_probe, inside
 from tests.e2e.harness.dataset import BOTH, FAILOVER, REPLICA, Dataset, client_of, small
 from tests.e2e.harness.inside import AGENT, SERVER
@@ -63,7 +63,7 @@ class Sample:
     lost_writes: int = 0
     gap_ms: float = 0.0
     stale_primaries: int = 0
-    version: str = DEFAULT_LINE
+    version: str = DEFAULT_VERSION
     core_ms: float = field(default_factory=core_ms)
 
 
@@ -204,7 +204,7 @@ def main() -> int:
     parser = argument_parser("replication", __doc__)
     parser.add_argument("--architectures", default=",".join(BOTH), help="comma-separated (default: %(default)s)")
     parser.add_argument("--only", default="", help=f"run the scenarios that contain this text: {', '.join(SCENARIOS)}")
-    parser.add_argument("--version", default=DEFAULT_LINE, help="Valkey version, as in a stack config")
+    parser.add_argument("--version", default=DEFAULT_VERSION, help="Valkey version, as in a stack config")
     parser.add_argument("--no-baseline", action="store_true", help="skip the creation with kubectl and valkey-cli")
     arguments = parser.parse_args()
     names = [name for name in SCENARIOS if arguments.only in name]

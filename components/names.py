@@ -134,11 +134,14 @@ def instance_name_problem(name: str) -> str:
     """Return why `name` is not a valid instance name, or "" if it is valid."""
     if len(name) > MAX_INSTANCE_NAME:
         return (
-            f"an instance's name has at most {MAX_INSTANCE_NAME} characters, this one has {len(name)} "
-            f"(its StatefulSets are called <instance>-s<n>, with at most {MAX_WORKLOAD_NAME})"
+            f"an instance name must have at most {MAX_INSTANCE_NAME} characters, but has {len(name)} "
+            f"(StatefulSet names, <instance>-s<n>, are limited to {MAX_WORKLOAD_NAME})"
         )
     if not _LABEL.fullmatch(name):
-        return "an instance's name is a DNS label: small letters, digits and hyphens, a letter first, no hyphen last"
+        return (
+            "an instance name must be a DNS label: lowercase letters, digits and hyphens, starting with a letter and "
+            "not ending with a hyphen"
+        )
     return ""
 
 
@@ -146,8 +149,8 @@ def sentinel_name_problem(name: str) -> str:
     """Return why `name` is not valid for the owner of a set of Sentinels, or "" if it is valid."""
     if len(name) > MAX_SENTINEL_OWNER:
         return (
-            f"who has Sentinels has a name of at most {MAX_SENTINEL_OWNER} characters, this one has {len(name)} "
-            f"(their StatefulSet is called <name>-sentinel, with at most {MAX_WORKLOAD_NAME})"
+            f"the name of an owner of Sentinels must have at most {MAX_SENTINEL_OWNER} characters, but has {len(name)} "
+            f"(the StatefulSet name, <name>-sentinel, is limited to {MAX_WORKLOAD_NAME})"
         )
     return instance_name_problem(name)
 
@@ -155,14 +158,17 @@ def sentinel_name_problem(name: str) -> str:
 def namespace_problem(name: str) -> str:
     """Return why `name` is not a valid namespace name, or "" if it is valid."""
     if len(name) > 63 or not _NAMESPACE.fullmatch(name):
-        return "a namespace's name is a DNS label: small letters, digits and hyphens, at most 63"
+        return "a namespace name must be a DNS label: at most 63 lowercase letters, digits and hyphens"
     return ""
 
 
 def object_name_problem(name: str) -> str:
     """Return why `name` is not a DNS subdomain name, as a Secret or StorageClass requires, or "" if it is one."""
     if len(name) > 253 or not _SUBDOMAIN.fullmatch(name):
-        return "a name has small letters, digits, hyphens and dots, at most 253, a letter or a digit first and last"
+        return (
+            "must be a DNS subdomain name: at most 253 lowercase letters, digits, hyphens and dots, starting and "
+            "ending with a letter or digit"
+        )
     return ""
 
 
@@ -170,14 +176,17 @@ def label_key_problem(key: str) -> str:
     """Return why `key` is not a valid label or taint key, or "" if it is valid."""
     prefix, slash, name = key.rpartition("/")
     if len(name) > 63 or not _QUALIFIED.fullmatch(name) or (slash and object_name_problem(prefix)):
-        return "a label is written like disk or example.com/disk, with at most 63 characters after the slash"
+        return "must be a label key, such as disk or example.com/disk, with at most 63 characters after the slash"
     return ""
 
 
 def label_value_problem(value: str) -> str:
     """Return why `value` is not a valid label or taint value, or "" if it is valid. An empty value is valid."""
     if value and (len(value) > 63 or not _QUALIFIED.fullmatch(value)):
-        return "a value has letters, digits, hyphens, dots and underscores, at most 63, a letter or digit at both ends"
+        return (
+            "must be a label value: at most 63 letters, digits, hyphens, dots and underscores, starting and ending "
+            "with a letter or digit"
+        )
     return ""
 
 

@@ -20,9 +20,10 @@ CLUSTER_IDENTIFIER = "valkey"
 
 #: Kubernetes provider settings that the components do not support, each with the reason.
 _UNSUPPORTED_SETTINGS = {
-    "cluster": "its Pods are reached by a context of the kubeconfig; name one that leads to that cluster",
-    "renderYamlToDirectory": "objects in files have no Pods that could be Valkey",
-    "enableServerSideApply: false": "volumes that were kept, and what a killed `pulumi up` made, couldn't be taken up",
+    "cluster": "Pods are accessed through a kubeconfig context; set `context` to one for that cluster instead",
+    "renderYamlToDirectory": "the components need running Pods to configure Valkey; remove the setting",
+    "enableServerSideApply: false": "server-side apply is required to adopt retained PVCs and the objects of an "
+    "interrupted `pulumi up`; remove the setting",
 }
 _STRING_INPUTS = ("cluster", "context", "kubeconfig", "namespace")
 #: Provider inputs that the engine stores as JSON: Python name → (name in the engine, default).
@@ -117,7 +118,7 @@ def below(
     component: pulumi.Resource,
     *depends_on: pulumi.Resource,
     provider: pulumi.ProviderResource | None = None,
-    **more: Any,
+    **options: Any,
 ) -> pulumi.ResourceOptions:
     """Return the resource options for a child of `component`.
 
@@ -126,7 +127,7 @@ def below(
     """
     delete_first = None if provider is None else True
     return pulumi.ResourceOptions(
-        parent=component, depends_on=list(depends_on), provider=provider, delete_before_replace=delete_first, **more
+        parent=component, depends_on=list(depends_on), provider=provider, delete_before_replace=delete_first, **options
     )
 
 
@@ -145,8 +146,8 @@ def _config_map_provider(inputs: ProviderInputs, name: str, opts: pulumi.Resourc
     """Create a provider for the same cluster as the one with `inputs`, which updates ConfigMaps in place."""
     strings = {field: inputs.from_attribute(field) for field in _STRING_INPUTS}
     encoded = {
-        field: inputs.from_engine(engine_name).apply(partial(_decoded, otherwise=otherwise))
-        for field, (engine_name, otherwise) in _ENCODED.items()
+        field: inputs.from_engine(engine_name).apply(partial(_decoded, default=default))
+        for field, (engine_name, default) in _ENCODED.items()
     }
     arguments: dict[str, Any] = {**_fixed_settings(), **strings, **encoded}
     return kubernetes.Provider(name, cluster_identifier=CLUSTER_IDENTIFIER, **arguments, opts=opts)
@@ -171,10 +172,10 @@ def _connection_of(inputs: ProviderInputs) -> Connection:
 def _identifier_of(inputs: ProviderInputs) -> pulumi.Output[str | None]:
     """Return the provider's `cluster_identifier`. The output fails with pulumi.RunError on an unsupported setting."""
 
-    def identifier(told: Sequence[Any]) -> str | None:
-        identifier, server_side_apply, render_directory = told
+    def identifier(values: Sequence[Any]) -> str | None:
+        identifier, server_side_apply, render_directory = values
         _reject_if_set("renderYamlToDirectory", render_directory)
-        _reject_if_set("enableServerSideApply: false", None if _decoded(server_side_apply, otherwise=True) else "false")
+        _reject_if_set("enableServerSideApply: false", None if _decoded(server_side_apply, default=True) else "false")
         return identifier or None
 
     names = ("clusterIdentifier", "enableServerSideApply", "renderYamlToDirectory")
@@ -184,13 +185,13 @@ def _identifier_of(inputs: ProviderInputs) -> pulumi.Output[str | None]:
 def _reject_if_set(key: str, value: str | None) -> None:
     if value:
         raise pulumi.RunError(
-            f"a Kubernetes provider with `{key}` can't make a Valkey instance: {_UNSUPPORTED_SETTINGS[key]}"
+            f"a Kubernetes provider with `{key}` cannot deploy a Valkey instance: {_UNSUPPORTED_SETTINGS[key]}"
         )
 
 
-def _decoded(value: Any, otherwise: Any) -> Any:
+def _decoded(value: Any, default: Any) -> Any:
     plain = json.loads(value) if isinstance(value, str) else value
-    return otherwise if plain is None else plain
+    return default if plain is None else plain
 
 
 def _or_none(value: str | None) -> str | None:

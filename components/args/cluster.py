@@ -10,21 +10,21 @@ from pydantic import BaseModel, BeforeValidator, Field, PlainValidator, model_va
 
 from valkeyctl.dataplane.errors import InvalidSlots
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS
-from valkeyctl.dataplane.model import Migration as MoveDefaults
+from valkeyctl.dataplane.model import Migration as MigrationDefaults
 from valkeyctl.dataplane.slots import SlotSet, uncovered
 
 from ..config.versions import (
     version_of,
 )
-from .instance import InstanceSettings, Placed, between, common_problems
+from .instance import InstanceSettings, Location, between, common_problems
 from .validation import (
     Model,
     Problem,
     fail,
-    refuse,
+    raise_problems,
 )
 
-_MIGRATION_DEFAULTS = MoveDefaults()
+_MIGRATION_DEFAULTS = MigrationDefaults()
 #: The first version with atomic slot migration.
 _ATOMIC_MIGRATION_SINCE = (9, 0)
 
@@ -34,15 +34,15 @@ _ATOMIC_MIGRATION_SINCE = (9, 0)
 
 def _slots(value: object) -> dict[int, str]:
     if not isinstance(value, Mapping):
-        fail('must be a mapping from shard to slots, like {"0": "0-5460", "1": "5461-10922", "2": "10923-16383"}')
+        fail('must be a map from shard to slots, such as {"0": "0-5460", "1": "5461-10922", "2": "10923-16383"}')
     slots: dict[int, str] = {}
     problems: list[Problem] = []
     for key, ranges in value.items():
         text = str(ranges) if isinstance(ranges, int) and not isinstance(ranges, bool) else ranges
         if not re.fullmatch(r"0|[1-9]\d{0,2}", str(key)):
-            problems.append(Problem((str(key),), ranges, "a shard is named by its number, counted from 0"))
+            problems.append(Problem((str(key),), ranges, "the key must be a shard number, starting at 0"))
         elif not isinstance(text, str):
-            problems.append(Problem((str(key),), ranges, 'must be text with slots, like "0-5460,7000"'))
+            problems.append(Problem((str(key),), ranges, 'must be a string of slot ranges, such as "0-5460,7000"'))
         else:
             slots[int(key)] = text
             try:
@@ -50,23 +50,23 @@ def _slots(value: object) -> dict[int, str]:
             except InvalidSlots as error:
                 reason = ". ".join(part for part in (error.problem, error.remedy) if part)
                 problems.append(Problem((str(key),), ranges, reason))
-    refuse(problems)
+    raise_problems(problems)
     return slots
 
 
 def _primaries(value: object) -> dict[int, int]:
     if not isinstance(value, Mapping):
-        fail('must be a mapping from shard to the ordinal of its primary, like {"0": 1}')
+        fail('must be a map from shard to the ordinal of its primary, such as {"0": 1}')
     ordinals: dict[int, int] = {}
     problems: list[Problem] = []
     for key, ordinal in value.items():
         if not re.fullmatch(r"0|[1-9]\d{0,2}", str(key)):
-            problems.append(Problem((str(key),), ordinal, "a shard is named by its number, counted from 0"))
+            problems.append(Problem((str(key),), ordinal, "the key must be a shard number, starting at 0"))
         elif not isinstance(ordinal, int) or isinstance(ordinal, bool) or ordinal < 0:
-            problems.append(Problem((str(key),), ordinal, "a member is named by its ordinal, counted from 0"))
+            problems.append(Problem((str(key),), ordinal, "must be a Pod ordinal, starting at 0"))
         else:
             ordinals[int(key)] = ordinal
-    refuse(problems)
+    raise_problems(problems)
     return ordinals
 
 
@@ -162,8 +162,8 @@ class ClusterSettings(InstanceSettings):
     )
 
     @model_validator(mode="after")
-    def _consistent(self) -> Self:
-        refuse(_problems(self))
+    def _validate(self) -> Self:
+        raise_problems(_problems(self))
         return self
 
     @property
@@ -174,7 +174,7 @@ class ClusterSettings(InstanceSettings):
         return dict(sorted({**preferred, **self.primaries}.items()))
 
 
-class ClusterArgs(ClusterSettings, Placed):
+class ClusterArgs(ClusterSettings, Location):
     """Arguments of `ValkeyCluster`: the spec of a cluster, its namespace and the connection."""
 
 
@@ -186,13 +186,15 @@ def _problems(args: ClusterSettings) -> Iterator[Problem]:
     """Yield the cross-key problems of a cluster's spec, each with the path of the key to change."""
     yield from common_problems(args, args.replicas)
     if args.shards < 3 and not args.allow_few_shards:
-        reason = "a cluster of fewer than 3 shards can't fail over; set allowFewShards: true to have it for development"
+        reason = (
+            "a cluster with fewer than 3 shards cannot fail over; set allowFewShards: true to allow it for development"
+        )
         yield Problem(("shards",), args.shards, reason)
     if (
         args.migration.method == "atomic"
         and (version_of(args.server_image) or _ATOMIC_MIGRATION_SINCE) < _ATOMIC_MIGRATION_SINCE
     ):
-        reason = "servers before 9.0 can't move slots by themselves; leave it out, or say auto"
+        reason = "atomic slot migration requires Valkey 9.0 or later; omit the key or use auto"
         yield Problem(("migration", "method"), args.migration.method, reason)
     yield from _slots_problems(args)
     yield from _primaries_problems(args)
@@ -202,23 +204,25 @@ def _slots_problems(args: ClusterSettings) -> Iterator[Problem]:
     if args.slots is None:
         return
     for shard in sorted(set(args.slots) - set(range(args.shards))):
-        reason = f"there is no such shard: {args.shards} shards are 0 to {args.shards - 1}"
+        reason = f"no such shard; the {args.shards} shards are numbered 0 to {args.shards - 1}"
         yield Problem(("slots", str(shard)), args.slots[shard], reason)
     missing = [str(shard) for shard in range(args.shards) if shard not in args.slots]
     if missing:
         where = f"shard {missing[0]}" if len(missing) == 1 else f"shards {', '.join(missing)}"
-        yield Problem(("slots",), dict(args.slots), f"says nothing of {where}")
+        yield Problem(("slots",), dict(args.slots), f"has no entry for {where}")
     elif len(args.slots) == args.shards:
         problem = uncovered(tuple(SlotSet.parse(args.slots[shard]) for shard in range(args.shards)))
         if problem:
-            yield Problem(("slots",), dict(args.slots), f"every slot from 0 to 16383 is named once: {problem}")
+            yield Problem(
+                ("slots",), dict(args.slots), f"must assign every slot from 0 to 16383 exactly once: {problem}"
+            )
 
 
 def _primaries_problems(args: ClusterSettings) -> Iterator[Problem]:
     for shard, ordinal in sorted(args.primaries.items()):
         if shard >= args.shards:
-            reason = f"there is no such shard: {args.shards} shards are 0 to {args.shards - 1}"
+            reason = f"no such shard; the {args.shards} shards are numbered 0 to {args.shards - 1}"
             yield Problem(("primaries", str(shard)), ordinal, reason)
         elif ordinal > args.replicas:
-            ordinals = f"0 to {args.replicas}" if args.replicas else "just 0"
-            yield Problem(("primaries", str(shard)), ordinal, f"there is no such member: the ordinals are {ordinals}")
+            ordinals = f"0 to {args.replicas}" if args.replicas else "0"
+            yield Problem(("primaries", str(shard)), ordinal, f"no such member; the ordinal must be {ordinals}")

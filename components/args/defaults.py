@@ -9,13 +9,13 @@ from pydantic import Field, PlainValidator, ValidationError
 
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA
 
-from ..config.validate import owned_reason
+from ..config.validate import reserved_reason
 from ..config.versions import SETTINGS
 from .cluster import ClusterArgs, ClusterSettings
-from .instance import NOT_YET
+from .instance import UNSUPPORTED_KEYS
 from .replication import FailoverArgs, FailoverSettings, ReplicaArgs, ReplicaSettings
-from .sentinel import OF_THEIR_PODS
-from .validation import Model, Path, Problem, fail, gathered, nearest, refuse, unknown_key
+from .sentinel import SENTINEL_POD_KEYS
+from .validation import Model, Path, Problem, did_you_mean, fail, raise_problems, reraise_with, unknown_key
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Merging of `valkey:defaults` with an instance's own keys.
@@ -24,20 +24,20 @@ from .validation import Model, Path, Problem, fail, gathered, nearest, refuse, u
 _ALTERNATIVE_KEYS = {"version": "image", "image": "version"}
 
 
-def laid_over(defaults: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
+def merge_defaults(defaults: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
     """Merge `own` over `defaults`. Maps are merged recursively, other values replace, and `null` removes a default."""
     overridden = {_ALTERNATIVE_KEYS[key] for key in own if key in _ALTERNATIVE_KEYS and own[key] is not None} - set(own)
-    return _merged({key: value for key, value in defaults.items() if key not in overridden}, own)
+    return _deep_merge({key: value for key, value in defaults.items() if key not in overridden}, own)
 
 
 def is_default(path: Path, defaults: object, own: object) -> bool:
     """Return whether the value at `path` came from `defaults`, that is, they match more of the path than `own`."""
-    return _depth(path, defaults) > _depth(path, own)
+    return _matching_depth(path, defaults) > _matching_depth(path, own)
 
 
-def _merged(defaults: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
+def _deep_merge(defaults: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
     overrides = {
-        key: _merged(cast("Mapping[str, Any]", defaults[key]), cast("Mapping[str, Any]", value))
+        key: _deep_merge(cast("Mapping[str, Any]", defaults[key]), cast("Mapping[str, Any]", value))
         if isinstance(value, Mapping) and isinstance(defaults.get(key), Mapping)
         else value
         for key, value in own.items()
@@ -46,7 +46,7 @@ def _merged(defaults: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, An
     return {key: value for key, value in {**defaults, **overrides}.items() if key not in removed}
 
 
-def _depth(path: Path, value: object) -> int:
+def _matching_depth(path: Path, value: object) -> int:
     for depth, part in enumerate(path):
         if not isinstance(value, Mapping) or part not in value:
             return depth
@@ -94,23 +94,23 @@ AnyInstance = ClusterInstance | FailoverInstance | ReplicaInstance
 InstanceArgs = ClusterArgs | FailoverArgs | ReplicaArgs
 
 #: Topology → its stack config model.
-INSTANCES: Mapping[str, type[AnyInstance]] = {
+INSTANCE_MODELS: Mapping[str, type[AnyInstance]] = {
     CLUSTER: ClusterInstance,
     FAILOVER: FailoverInstance,
     REPLICA: ReplicaInstance,
 }
 #: Keys that are not allowed in `valkey:defaults`, each with the reason.
-OF_ONE_INSTANCE: Mapping[str, str] = {
-    "slots": "a layout belongs to one instance; write it there",
-    "primaries": "members belong to one instance; write it there",
-    "primary": "members belong to one instance; write it there",
-    "handover": "a handover belongs to one instance; write it there",
+NOT_IN_DEFAULTS: Mapping[str, str] = {
+    "slots": "cannot be a default; set it on each instance",
+    "primaries": "cannot be a default; set it on each instance",
+    "primary": "cannot be a default; set it on each instance",
+    "handover": "cannot be a default; set it on each instance",
 }
 
 
 def keys_of(architecture: str) -> tuple[str, ...]:
     """Return the stack config keys that a topology supports."""
-    return tuple(str(field.alias) for field in INSTANCES[architecture].model_fields.values())
+    return tuple(str(field.alias) for field in INSTANCE_MODELS[architecture].model_fields.values())
 
 
 def architecture_of(own: object, defaults: object = None) -> str:
@@ -121,7 +121,7 @@ def architecture_of(own: object, defaults: object = None) -> str:
     for source in (own, defaults):
         if isinstance(source, Mapping) and "architecture" in source:
             value = cast("Mapping[str, Any]", source)["architecture"]
-            return value if isinstance(value, str) and value in INSTANCES else CLUSTER
+            return value if isinstance(value, str) and value in INSTANCE_MODELS else CLUSTER
     return CLUSTER
 
 
@@ -133,7 +133,7 @@ def with_defaults(defaults: Mapping[str, Any], instances: Mapping[str, Any]) -> 
     """
     in_use = {architecture_of(own, defaults) for own in instances.values()}
     return {
-        name: laid_over(
+        name: merge_defaults(
             _without_sentinel_pod_keys(_applicable_defaults(architecture_of(own, defaults), defaults, in_use), own),
             cast("Mapping[str, Any]", own),
         )
@@ -152,7 +152,7 @@ def _without_sentinel_pod_keys(defaults: Mapping[str, Any], own: object) -> Mapp
     entries = cast("Mapping[str, Any]", shared)
     return {
         **defaults,
-        "sentinel": {k: value for k, value in entries.items() if k not in OF_THEIR_PODS or k in own_sentinel},
+        "sentinel": {k: value for k, value in entries.items() if k not in SENTINEL_POD_KEYS or k in own_sentinel},
     }
 
 
@@ -161,22 +161,22 @@ def _applicable_defaults(architecture: str, defaults: Mapping[str, Any], in_use:
     others = {key for other in in_use for key in keys_of(other)}
     applicable = {key: value for key, value in defaults.items() if key in supported or key not in others}
     config = applicable.get("config")
-    if isinstance(config, Mapping) and not INSTANCES[architecture].cluster_mode and CLUSTER in in_use:
+    if isinstance(config, Mapping) and not INSTANCE_MODELS[architecture].cluster_mode and CLUSTER in in_use:
         entries = cast("Mapping[Any, Any]", config)
         applicable["config"] = {name: value for name, value in entries.items() if not _is_cluster_only(str(name))}
     return applicable
 
 
 def _is_cluster_only(setting: str) -> bool:
-    return bool(owned_reason(setting, cluster=False)) and not owned_reason(setting)
+    return bool(reserved_reason(setting, cluster=False)) and not reserved_reason(setting)
 
 
 def _architecture_problem(value: object) -> str:
-    if isinstance(value, str) and value in INSTANCES:
+    if isinstance(value, str) and value in INSTANCE_MODELS:
         return ""
-    hint = nearest(value, INSTANCES) if isinstance(value, str) else ""
-    which = "; failover has Sentinels, and a single server is replica with `replicas: 0`"
-    return f"must be {', '.join(INSTANCES)}{hint or which}"
+    hint = did_you_mean(value, INSTANCE_MODELS) if isinstance(value, str) else ""
+    explanation = "; use failover for Sentinels, or replica with `replicas: 0` for a single server"
+    return f"must be one of {', '.join(INSTANCE_MODELS)}{hint or explanation}"
 
 
 def _unsupported_keys(architecture: str, value: Mapping[str, Any]) -> dict[str, str]:
@@ -184,47 +184,47 @@ def _unsupported_keys(architecture: str, value: Mapping[str, Any]) -> dict[str, 
     supported = keys_of(architecture)
     reasons: dict[str, str] = {}
     for key in value:
-        supported_by = [other for other in INSTANCES if key in keys_of(other)]
+        supported_by = [other for other in INSTANCE_MODELS if key in keys_of(other)]
         if key in supported:
             continue
         if supported_by:
             topologies = " and ".join(f"architecture: {other}" for other in supported_by)
-            reasons[key] = f"is a key of {topologies}, and this is architecture: {architecture}"
-        elif key in NOT_YET:
-            reasons[key] = NOT_YET[key]
-        elif owned := owned_reason(key, cluster=INSTANCES[architecture].cluster_mode):
-            reasons[key] = f"is set by the component: {owned}"
+            reasons[key] = f"is supported only by {topologies}, not by architecture: {architecture}"
+        elif key in UNSUPPORTED_KEYS:
+            reasons[key] = UNSUPPORTED_KEYS[key]
+        elif reserved := reserved_reason(key, cluster=INSTANCE_MODELS[architecture].cluster_mode):
+            reasons[key] = f"is reserved: {reserved}"
         elif any(key in settings for settings in SETTINGS.values()):
             # Also suggest a similar instance key. A user who writes `timeout` may mean `timeoutSeconds`, whereas
             # `config.timeout` would disconnect idle clients.
-            own = next((f"; the instance's own is {other}" for other in supported if other.startswith(key)), "")
-            reasons[key] = f"is a setting of the server: write it below `config`{own}"
+            own = next((f", or use the instance key {other}" for other in supported if other.startswith(key)), "")
+            reasons[key] = f"is a valkey.conf setting; move it under `config`{own}"
         else:
             reasons[key] = unknown_key(key, supported)
     return reasons
 
 
-def _instance(value: object) -> AnyInstance:
+def _validate_instance(value: object) -> AnyInstance:
     """Validate an instance against the model of its topology, and report all problems in one ValidationError."""
     if isinstance(value, ClusterInstance | FailoverInstance | ReplicaInstance):
         return value
     if not isinstance(value, Mapping):
-        fail("must be a mapping; `{}` is an instance with all defaults")
+        fail("must be a map; use `{}` for an instance with all defaults")
     entries = {str(key): item for key, item in cast("Mapping[Any, Any]", value).items()}
     requested = entries.get("architecture", CLUSTER)
     problems: list[Problem] = []
     if reason := _architecture_problem(requested):
         # The topology determines the valid keys, so nothing else can be checked.
-        refuse([Problem(("architecture",), requested, reason)])
+        raise_problems([Problem(("architecture",), requested, reason)])
     architecture = str(requested)
     for key, reason in _unsupported_keys(architecture, entries).items():
         problems.append(Problem((key,), entries[key], reason))
     known = {key: item for key, item in entries.items() if key in keys_of(architecture)}
     try:
-        instance = INSTANCES[architecture].model_validate(known, by_alias=True, by_name=False)
+        instance = INSTANCE_MODELS[architecture].model_validate(known, by_alias=True, by_name=False)
     except ValidationError as error:
-        gathered(error, [*problems, *_masked_problems(error, known, architecture)])
-    refuse(problems)
+        reraise_with(error, [*problems, *_masked_problems(error, known, architecture)])
+    raise_problems(problems)
     return instance
 
 
@@ -236,9 +236,9 @@ def _masked_problems(error: ValidationError, known: Mapping[str, Any], architect
     invalid_keys = {str(item["loc"][0]) for item in error.errors(include_url=False) if item["loc"]}
     rest = {key: value for key, value in known.items() if key not in invalid_keys}
     try:
-        INSTANCES[architecture].model_validate(rest, by_alias=True, by_name=False)
-    except ValidationError as more:
-        found = more.errors(include_url=False)
+        INSTANCE_MODELS[architecture].model_validate(rest, by_alias=True, by_name=False)
+    except ValidationError as remaining:
+        found = remaining.errors(include_url=False)
         return [
             Problem(item["loc"], item["input"], item["msg"])
             for item in found
@@ -273,16 +273,16 @@ def _is_independent_of(path: Path, unknown: Collection[str]) -> bool:
 
 
 #: The type of one entry of `valkey:instances`.
-Instance = Annotated[AnyInstance, PlainValidator(_instance)]
+Instance = Annotated[AnyInstance, PlainValidator(_validate_instance)]
 
 
-def placed(instance: AnyInstance, **where: Any) -> InstanceArgs:
-    """Convert a stack config instance to component arguments. `where` supplies `namespace` and `connection`."""
-    settings, args = _MADE_BY[instance.architecture]
-    return args(**{field: getattr(instance, field) for field in settings.model_fields}, **where)
+def to_args(instance: AnyInstance, **location: Any) -> InstanceArgs:
+    """Convert a stack config instance to component arguments. `location` supplies `namespace` and `connection`."""
+    settings, args = _MODELS[instance.architecture]
+    return args(**{field: getattr(instance, field) for field in settings.model_fields}, **location)
 
 
-_MADE_BY: Mapping[str, tuple[type[Model], type[InstanceArgs]]] = {
+_MODELS: Mapping[str, tuple[type[Model], type[InstanceArgs]]] = {
     CLUSTER: (ClusterSettings, ClusterArgs),
     FAILOVER: (FailoverSettings, FailoverArgs),
     REPLICA: (ReplicaSettings, ReplicaArgs),

@@ -12,9 +12,16 @@ from pydantic import AfterValidator, Field, PlainValidator, model_validator
 from valkeyctl.providers import Connection
 
 from ..config import validate
-from ..config.validate import LEAST_AGENT_LIMIT, LEAST_LIMIT, SHARE_IN_MEMORY, SHARE_PERSISTENT, ConfigValue, plain
+from ..config.validate import (
+    MAXMEMORY_PERCENT_IN_MEMORY,
+    MAXMEMORY_PERCENT_PERSISTENT,
+    MIN_AGENT_MEMORY,
+    MIN_SERVER_MEMORY,
+    ConfigValue,
+    to_strings,
+)
 from ..config.versions import (
-    DEFAULT_LINE,
+    DEFAULT_VERSION,
     image_of,
     image_problem,
     reference_problem,
@@ -24,17 +31,17 @@ from ..config.versions import (
 )
 from ..manifests.tls import Tls
 from ..names import Names, SentinelNames, namespace_problem
-from .scheduling import Placement
+from .scheduling import Scheduling
 from .validation import (
-    LEAST_BYTES,
     MAX_MEMORY,
+    MIN_BYTES,
     Model,
     ObjectName,
     Problem,
     fail,
     memory_bytes,
     quantity,
-    refuse,
+    raise_problems,
     size_bytes,
 )
 
@@ -42,13 +49,13 @@ from .validation import (
 # Unsupported features.
 
 #: Key that users may expect → error message with the alternative. README.md lists each of them as *Not yet*.
-NOT_YET: Mapping[str, str] = {
-    "users": "isn't available yet; all clients sign in with the one password, see `auth`",
-    "modules": "aren't available yet",
-    "metrics": "isn't available yet; an exporter of your own can sign in like any client",
-    "backup": "isn't available yet; to copy the data to another instance, see docs/how-to/copy-data.md",
-    "affinity": "isn't available yet; Pods are spread by themselves, over the nodes that `nodeSelector` names",
-    "service": "isn't available yet; beside the Services that there are, make your own for the Pods' labels",
+UNSUPPORTED_KEYS: Mapping[str, str] = {
+    "users": "is not supported yet; all clients authenticate with the same password, see `auth`",
+    "modules": "is not supported yet",
+    "metrics": "is not supported yet; deploy your own exporter, which authenticates like any client",
+    "backup": "is not supported yet; to copy the data to another instance, see docs/how-to/copy-data.md",
+    "affinity": "is not supported yet; Pods are spread automatically across the nodes that match `nodeSelector`",
+    "service": "is not supported yet; create an additional Service that selects the Pods' labels",
 }
 
 
@@ -64,30 +71,30 @@ AGENT_IMAGE = "python:3.13-slim"
 
 def _cpu(value: object) -> str:
     if isinstance(value, bool) or not isinstance(value, str | int | float):
-        fail("must be an amount of CPU, like 100m or 0.5")
+        fail("must be a CPU quantity, such as 100m or 0.5")
     try:
         amount = quantity(str(value))
     except ValueError as error:
         fail(str(error))
     if not amount:
-        fail("must be more than 0")
+        fail("must be greater than 0")
     return str(value)
 
 
 def _bytes(value: object, unit: Callable[[int], str]) -> str:
     """Validate a quantity of bytes. `unit` returns the unit to suggest for a small number that has none."""
     if isinstance(value, bool) or not isinstance(value, str | int):
-        fail("must be an amount of bytes, like 128Mi or 1Gi")
+        fail("must be a quantity of bytes, such as 128Mi or 1Gi")
     try:
         size = size_bytes(str(value))
     except ValueError as error:
         fail(str(error))
-    if size < LEAST_BYTES:
+    if size < MIN_BYTES:
         bare = str(value).isdigit() and size < 10_000
-        hint = f"did you mean {value}{unit(size)}?" if bare else "the least that is taken is 1Mi"
+        hint = f"did you mean {value}{unit(size)}?" if bare else "the minimum is 1Mi"
         fail(f"{size} {'byte' if size == 1 else 'bytes'}; {hint}")
     if size > MAX_MEMORY:
-        fail("more than there is")
+        fail("is too large")
     return str(value)
 
 
@@ -102,15 +109,15 @@ def _volume(value: object) -> str:
 
 def _secret_key(value: str) -> str:
     if len(value) > 253 or not re.fullmatch(r"[-._a-zA-Z0-9]+", value):
-        fail("a key of a Secret has letters, digits, hyphens, dots and underscores, at most 253")
+        fail("must be a valid Secret key: at most 253 letters, digits, hyphens, dots and underscores")
     return value
 
 
 def _version(value: object) -> str:
     if isinstance(value, int | float) and not isinstance(value, bool):
-        fail(f'must be text; write "{value}", in quotes')
+        fail(f'must be a string; write "{value}" in quotes')
     if not isinstance(value, str):
-        fail("must be text")
+        fail("must be a string")
     if problem := version_problem(value):
         fail(problem)
     return value
@@ -137,16 +144,16 @@ def between(lowest: int, highest: int, reason: str) -> AfterValidator:
     return AfterValidator(check)
 
 
-def _any_text(value: object) -> str:
+def _short_string(value: object) -> str:
     text = str(value) if isinstance(value, int) and not isinstance(value, bool) else value
     if not isinstance(text, str) or not text.strip() or len(text) > 253:
-        fail("must be a text of at most 253 characters, like a date or a ticket")
+        fail("must be a non-empty string of at most 253 characters, such as a date or a ticket ID")
     return text
 
 
 def _config(value: object) -> dict[str, str]:
-    texts, problems = plain(value)
-    refuse(problems)
+    texts, problems = to_strings(value)
+    raise_problems(problems)
     return texts
 
 
@@ -156,7 +163,7 @@ VolumeSize = Annotated[str, PlainValidator(_volume)]
 Image = Annotated[str, AfterValidator(_image)]
 Version = Annotated[str, PlainValidator(_version)]
 #: An arbitrary non-blank string of at most 253 characters, such as a date.
-Text253 = Annotated[str, PlainValidator(_any_text)]
+ShortString = Annotated[str, PlainValidator(_short_string)]
 
 
 class Amounts(Model):
@@ -169,8 +176,8 @@ class Amounts(Model):
 class Resources(Model):
     """Resource requests and limits of the server container."""
 
-    runs: ClassVar[str] = "a server"
-    least_memory: ClassVar[str] = LEAST_LIMIT
+    container: ClassVar[str] = "a server"
+    min_memory: ClassVar[str] = MIN_SERVER_MEMORY
 
     requests: Amounts = Field(default=Amounts(), description="Resources that the scheduler reserves for the container.")
     limits: Amounts = Field(
@@ -180,8 +187,8 @@ class Resources(Model):
     )
 
     @model_validator(mode="after")
-    def _consistent(self) -> Self:
-        refuse(_resources_problems(self))
+    def _validate(self) -> Self:
+        raise_problems(_resources_problems(self))
         return self
 
 
@@ -190,17 +197,17 @@ def _resources_problems(resources: Resources) -> Iterator[Problem]:
     for name in ("cpu", "memory"):
         request, limit = getattr(resources.requests, name), getattr(resources.limits, name)
         if request and limit and quantity(request) > quantity(limit):
-            yield Problem(("requests", name), request, f"more than the limit, {limit}")
+            yield Problem(("requests", name), request, f"must not exceed the limit of {limit}")
     limit = resources.limits.memory
-    if limit and size_bytes(limit) < size_bytes(resources.least_memory):
-        yield Problem(("limits", "memory"), limit, f"{resources.runs} needs at least {resources.least_memory}")
+    if limit and size_bytes(limit) < size_bytes(resources.min_memory):
+        yield Problem(("limits", "memory"), limit, f"{resources.container} needs at least {resources.min_memory}")
 
 
 class AgentResources(Resources):
     """Resource requests and limits of the agent container."""
 
-    runs: ClassVar[str] = "an agent"
-    least_memory: ClassVar[str] = LEAST_AGENT_LIMIT
+    container: ClassVar[str] = "an agent"
+    min_memory: ClassVar[str] = MIN_AGENT_MEMORY
 
     limits: Amounts = Field(default=Amounts(), description="Resource limits of the container.")
 
@@ -260,7 +267,7 @@ class Auth(Model):
     )
 
 
-class InstanceSettings(Placement):
+class InstanceSettings(Scheduling):
     """Spec keys that all topologies share."""
 
     #: Whether the servers run in cluster mode.
@@ -272,7 +279,7 @@ class InstanceSettings(Placement):
     version: Version | None = Field(
         default=None,
         description='Minor version (`"9.1"`) or release (`"9.1.2"`), in quotes. If both `image` and `version` are '
-        f'omitted, defaults to `"{DEFAULT_LINE}"` (`{image_of(DEFAULT_LINE)}`).',
+        f'omitted, defaults to `"{DEFAULT_VERSION}"` (`{image_of(DEFAULT_VERSION)}`).',
     )
     config: Annotated[Mapping[str, ConfigValue], PlainValidator(_config)] = Field(
         default={},
@@ -301,7 +308,7 @@ class InstanceSettings(Placement):
         description="Time limit in seconds for one `pulumi up` of the instance. The timer restarts after each "
         "migrated slot, so a migration times out only if it stalls.",
     )
-    restart: Text253 | None = Field(
+    restart: ShortString | None = Field(
         default=None,
         description="Arbitrary string, such as a date. Changing it replaces all Pods in a rolling update.",
     )
@@ -322,15 +329,15 @@ class InstanceSettings(Placement):
     @property
     def server_image(self) -> str:
         """The effective server image: `image`, or else the official image of `version` or of the default version."""
-        return self.image or image_of(self.version or DEFAULT_LINE)
+        return self.image or image_of(self.version or DEFAULT_VERSION)
 
 
 if TYPE_CHECKING:
-    Text = pulumi.Input[str]
-    Way = Connection
+    StringInput = pulumi.Input[str]
+    ConnectionInput = Connection
 else:
     # pydantic cannot resolve the forward references in `pulumi.Input`, and an output cannot be validated here anyway.
-    Text = Way = Any
+    StringInput = ConnectionInput = Any
 
 
 def _namespace(value: Any) -> Any:
@@ -343,13 +350,13 @@ def _connection(value: object) -> Connection | None:
     return value if value is None or isinstance(value, Connection) else fail("must be a Connection")
 
 
-class Placed(Model):
+class Location(Model):
     """Location of an instance: the arguments that a component takes in addition to the spec."""
 
-    namespace: Annotated[Text, PlainValidator(_namespace)] = Field(
+    namespace: Annotated[StringInput, PlainValidator(_namespace)] = Field(
         default="valkey", description="Namespace of the instance. It must exist when the instance is created."
     )
-    connection: Annotated[Way | None, PlainValidator(_connection)] = Field(
+    connection: Annotated[ConnectionInput | None, PlainValidator(_connection)] = Field(
         default=None,
         description="Connection to Kubernetes. Defaults to that of the component's Kubernetes provider, then to "
         "`kubernetes:kubeconfig` and `kubernetes:context` in the stack config, then to the current context of the "
@@ -368,10 +375,13 @@ NODE_TIMEOUT_MS = (1000, 120_000)
 def common_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
     """Yield the cross-key problems that apply to every topology. `replicas` is the number per primary."""
     if args.image is not None and args.version is not None:
-        yield Problem(("version",), args.version, "image says which version is run; remove one of the two")
+        yield Problem(("version",), args.version, "image and version are mutually exclusive; remove one")
     if args.paused and args.persistence is None:
-        reason = "its data is in the memory of its Pods and would go with them; only an instance with persistence rests"
-        yield Problem(("paused",), args.paused, f"{reason}. Remove paused, or make a new instance with persistence")
+        reason = (
+            "requires persistence, because stopping the Pods would lose their data; remove paused, or create a new "
+            "instance with persistence"
+        )
+        yield Problem(("paused",), args.paused, reason)
     yield from _config_problems(args, replicas)
 
 
@@ -383,8 +393,8 @@ def unbounded(instance: str, args: InstanceSettings) -> str:
     if args.resources.limits.memory or "maxmemory" in args.config:
         return ""
     return (
-        f"instance {instance}: its servers have neither a memory limit nor maxmemory, and take memory until their node "
-        "has none left. Write resources.limits.memory, from which maxmemory follows, or config.maxmemory"
+        f"instance {instance}: the servers have neither a memory limit nor maxmemory, and can exhaust the memory of "
+        "their Kubernetes node. Set resources.limits.memory, from which maxmemory is derived, or config.maxmemory"
     )
 
 
@@ -393,7 +403,7 @@ def secret_problem(instance: str, args: InstanceSettings) -> Iterator[Problem]:
     own = args.auth.password_secret
     generated = (Names(instance).secret, *(() if args.cluster_mode else (SentinelNames(instance).everything,)))
     if own is not None and own.name in generated:
-        reason = f"{own.name} is the name of the Secret that would be generated; call yours otherwise"
+        reason = f"{own.name} is reserved for a generated Secret; give your Secret another name"
         yield Problem(("auth", "passwordSecret", "name"), own.name, reason)
 
 
@@ -412,15 +422,15 @@ def _config_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]
 
 def _config_rules(args: InstanceSettings, replicas: int, config: dict[str, str]) -> Iterator[tuple[str, str]]:
     if args.tls is None:
-        needs_tls = "does nothing without tls, which stands beside config"
+        needs_tls = "has no effect without TLS; set the instance key tls"
         yield from ((name, needs_tls) for name in config if name.startswith("tls-"))
     if args.persistence is None:
         if config.get("appendonly", "no").lower() == "yes":
-            yield "appendonly", "there is no volume to keep the file on; declare persistence"
+            yield "appendonly", "requires a volume for the AOF; set persistence"
         if config.get("save", ""):
-            yield "save", "there is no volume to keep snapshots on; declare persistence"
+            yield "save", "requires a volume for the RDB file; set persistence"
     if int(config.get("min-replicas-to-write", 0)) > replicas:
-        yield "min-replicas-to-write", too_few_to_write(replicas)
+        yield "min-replicas-to-write", too_few_replicas_reason(replicas)
     if "cluster-node-timeout" in config:
         lowest, highest = NODE_TIMEOUT_MS
         if not lowest <= int(config["cluster-node-timeout"]) <= highest:
@@ -431,18 +441,18 @@ def _config_rules(args: InstanceSettings, replicas: int, config: dict[str, str])
             yield "maxmemory", reason
 
 
-def too_few_to_write(replicas: int) -> str:
+def too_few_replicas_reason(replicas: int) -> str:
     """Return the error message for a `min-replicas-to-write` that exceeds the number of replicas."""
     copies = "1 replica" if replicas == 1 else f"{replicas} replicas"
-    return f"no write would ever be accepted: each primary has {copies}"
+    return f"would reject every write, because each primary has {copies}"
 
 
 def _maxmemory_problem(args: InstanceSettings, value: int) -> str:
-    if 0 < value < LEAST_BYTES:
+    if 0 < value < MIN_BYTES:
         return f"{value} bytes; did you mean {value}mb?"
     limit = args.resources.limits.memory
     if limit is None or 0 < value < size_bytes(limit):
         return ""
-    share = SHARE_IN_MEMORY if args.persistence is None else SHARE_PERSISTENT
-    what = "must be below the memory limit" if value else "0 means no bound, which ends in an out-of-memory kill"
-    return f"{what}; the limit is {limit}, and without a word maxmemory is {share} % of it"
+    share = MAXMEMORY_PERCENT_IN_MEMORY if args.persistence is None else MAXMEMORY_PERCENT_PERSISTENT
+    what = "must be below the memory limit" if value else "0 means unlimited, so the server would be OOM-killed"
+    return f"{what}; the limit is {limit}; omit maxmemory to use the default, {share}% of the limit"

@@ -10,31 +10,33 @@ from pydantic import BaseModel, BeforeValidator, Field, PlainValidator, model_va
 from valkeyctl.dataplane.model import MAX_REPLICAS
 
 from ..names import sentinel_name_problem
-from .instance import InstanceSettings, Placed, Text253, between, common_problems, too_few_to_write
+from .instance import InstanceSettings, Location, ShortString, between, common_problems, too_few_replicas_reason
 from .sentinel import Sentinel, SentinelReference, quorum_problems
-from .validation import Model, Problem, fail, refuse
+from .validation import Model, Problem, fail, raise_problems
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Rules that involve several keys.
 
 
-def problems(args: ReplicationSettings) -> Iterator[Problem]:
+def _problems(args: ReplicationSettings) -> Iterator[Problem]:
     """Yield the cross-key problems of a replication group's spec, each with the path of the key to change."""
     yield from common_problems(args, args.replicas)
-    ordinals = f"0 to {args.replicas}" if args.replicas else "just 0"
-    no_such_member = f"there is no such member: the ordinals are {ordinals}"
+    ordinals = f"0 to {args.replicas}" if args.replicas else "0"
+    no_such_member = f"no such member; the ordinal must be {ordinals}"
     if args.primary is not None and args.primary > args.replicas:
         yield Problem(("primary",), args.primary, no_such_member)
     if args.handover is not None:
         if args.primary is not None:
-            reason = "primary says where the role is to be; a handover away from there would be undone. Remove one"
+            reason = (
+                "handover and primary are mutually exclusive, because primary would undo the switchover; remove one"
+            )
             yield Problem(("handover",), args.handover.token, reason)
         elif isinstance(args.handover.to, int) and args.handover.to > args.replicas:
             yield Problem(("handover", "to"), args.handover.to, no_such_member)
         elif not args.replicas:
-            yield Problem(("handover",), args.handover.token, "there is nobody to hand the role over to")
+            yield Problem(("handover",), args.handover.token, "a switchover requires at least one replica")
     if (args.min_replicas_to_write or 0) > args.replicas:
-        reason = too_few_to_write(args.replicas)
+        reason = too_few_replicas_reason(args.replicas)
         yield Problem(("minReplicasToWrite",), args.min_replicas_to_write, reason)
 
 
@@ -44,15 +46,15 @@ def problems(args: ReplicationSettings) -> Iterator[Problem]:
 
 def _ordinal(value: object) -> int:
     if not isinstance(value, int) or isinstance(value, bool) or value < 0:
-        fail("a member is named by its ordinal, counted from 0")
+        fail("must be a Pod ordinal, starting at 0")
     return value
 
 
-def _to(value: object) -> int | str:
+def _switchover_target(value: object) -> int | str:
     if value == "any":
         return "any"
     if not isinstance(value, int) or isinstance(value, bool) or value < 0:
-        fail("must be the ordinal of a member, counted from 0, or any")
+        fail("must be a Pod ordinal, starting at 0, or any")
     return value
 
 
@@ -67,7 +69,7 @@ def _automatic(value: object) -> object:
 def _handover(value: object) -> object:
     if isinstance(value, Mapping | BaseModel | None):
         return value
-    return fail("must be {to: any, token: …}, with an ordinal or any, and a new text for each handover")
+    return fail("must be {to: any, token: …}, with a Pod ordinal or any, and a new token for each switchover")
 
 
 Ordinal = Annotated[int, PlainValidator(_ordinal)]
@@ -89,15 +91,15 @@ class AutomaticFailover(Model):
 class Handover(Model):
     """A request for one switchover, that is, a planned change of the primary."""
 
-    to: Annotated[int | str, PlainValidator(_to)] = Field(
+    to: Annotated[int | str, PlainValidator(_switchover_target)] = Field(
         default="any", description="Ordinal of the new primary, or `any` for any in-sync replica."
     )
-    token: Text253 = Field(
+    token: ShortString = Field(
         description="Arbitrary string, such as a date. `pulumi up` performs one switchover for each new value."
     )
 
 
-class DatasetSettings(InstanceSettings):
+class ReplicationGroupSettings(InstanceSettings):
     """Spec keys of a replication group, shared by the `replica` and `failover` topologies."""
 
     primary: Ordinal | None = Field(
@@ -120,10 +122,10 @@ class DatasetSettings(InstanceSettings):
     )
 
 
-class ReplicaSettings(DatasetSettings):
+class ReplicaSettings(ReplicationGroupSettings):
     """Spec of the `replica` topology, a replication group without Sentinels."""
 
-    replicas: Annotated[int, between(0, MAX_REPLICAS, f"there are 0 to {MAX_REPLICAS} replicas")] = Field(
+    replicas: Annotated[int, between(0, MAX_REPLICAS, f"must be 0 to {MAX_REPLICAS}")] = Field(
         default=1, description=f"Number of replicas in addition to the primary, 0 to {MAX_REPLICAS}."
     )
     automatic_failover: Annotated[AutomaticFailover, BeforeValidator(_automatic)] = Field(
@@ -133,8 +135,8 @@ class ReplicaSettings(DatasetSettings):
     )
 
     @model_validator(mode="after")
-    def _consistent(self) -> Self:
-        refuse(problems(self))
+    def _validate(self) -> Self:
+        raise_problems(_problems(self))
         return self
 
     @property
@@ -147,10 +149,10 @@ class ReplicaSettings(DatasetSettings):
         return self.automatic_failover.lease_duration_s if self.automatic_failover.enabled else None
 
 
-class FailoverSettings(DatasetSettings):
+class FailoverSettings(ReplicationGroupSettings):
     """Spec of the `failover` topology, a replication group with Sentinel failover."""
 
-    replicas: Annotated[int, between(0, MAX_REPLICAS, f"there are 0 to {MAX_REPLICAS} replicas")] = Field(
+    replicas: Annotated[int, between(0, MAX_REPLICAS, f"must be 0 to {MAX_REPLICAS}")] = Field(
         default=2,
         description=f"Number of replicas in addition to the primary, 0 to {MAX_REPLICAS}. Failover requires at least "
         "one.",
@@ -158,8 +160,8 @@ class FailoverSettings(DatasetSettings):
     sentinel: Sentinel = Field(default=Sentinel(), description="Sentinels that monitor the instance.")
 
     @model_validator(mode="after")
-    def _consistent(self) -> Self:
-        refuse(problems(self))
+    def _validate(self) -> Self:
+        raise_problems(_problems(self))
         return self
 
     @property
@@ -168,11 +170,11 @@ class FailoverSettings(DatasetSettings):
         return None
 
 
-class ReplicaArgs(ReplicaSettings, Placed):
+class ReplicaArgs(ReplicaSettings, Location):
     """Arguments of `ValkeyReplica`: the spec of a replication group, its namespace and the connection."""
 
 
-class FailoverArgs(FailoverSettings, Placed):
+class FailoverArgs(FailoverSettings, Location):
     """Arguments of `ValkeyFailover`: the spec of a replication group with Sentinels, its namespace and connection."""
 
 
@@ -203,18 +205,20 @@ def sentinel_problems(instances: Mapping[str, InstanceSettings]) -> Iterator[Pro
         owner = instances.get(reference.name)
         path = (name, "sentinel", "reference")
         if owner is not None and (not isinstance(owner, FailoverSettings) or owner.sentinel.reference is not None):
-            reason = "is an instance of this stack that has no Sentinels of its own"
+            reason = "refers to an instance of this stack that has no Sentinels of its own"
             yield Problem((*path, "name"), reference.name, reason)
         elif owner is not None and owner.paused and not instance.paused:
-            reason = f"{reference.name} is paused, and its Sentinels rest with it; pause this one too, or none"
+            reason = f"{reference.name} is paused, which stops its Sentinels; pause both instances or neither"
             yield Problem((*path, "name"), reference.name, reason)
         elif owner is not None and (owner.tls is None) != (instance.tls is None):
-            tls_state = "speak no TLS" if owner.tls is None else "speak TLS"
+            tls_state = "do not use TLS" if owner.tls is None else "use TLS"
             yield Problem(
-                (name, "tls"), instance.tls, f"the Sentinels of {reference.name} {tls_state}: both do, or none"
+                (name, "tls"),
+                instance.tls,
+                f"the Sentinels of {reference.name} {tls_state}; enable tls on both instances or on neither",
             )
-        elif isinstance(owner, FailoverSettings) and _differs(reference, owner.sentinel.replicas):
-            reason = f"{reference.name} has {owner.sentinel.replicas}; leave it out, and it follows from there"
+        elif isinstance(owner, FailoverSettings) and _replicas_differ(reference, owner.sentinel.replicas):
+            reason = f"{reference.name} has {owner.sentinel.replicas} Sentinels; omit the key to use that number"
             yield Problem((*path, "replicas"), reference.replicas, reason)
         else:
             for problem in quorum_problems(_with_resolved_reference(instance, instances).sentinel):
@@ -227,7 +231,7 @@ def watched_by(instance: InstanceSettings) -> str:
     return reference.name if reference is not None else ""
 
 
-def referred(instances: Mapping[str, _InstanceT]) -> dict[str, _InstanceT]:
+def resolve_references(instances: Mapping[str, _InstanceT]) -> dict[str, _InstanceT]:
     """Return the instances with `sentinel.reference.replicas` filled in for references within the stack."""
     return {name: _with_resolved_reference(instance, instances) for name, instance in instances.items()}
 
@@ -243,5 +247,5 @@ def _with_resolved_reference(instance: _InstanceT, instances: Mapping[str, Insta
     return instance.model_copy(update={"sentinel": instance.sentinel.model_copy(update={"reference": resolved})})
 
 
-def _differs(reference: SentinelReference, replicas: int) -> bool:
+def _replicas_differ(reference: SentinelReference, replicas: int) -> bool:
     return "replicas" in reference.model_fields_set and reference.replicas != replicas

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, Self
 from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, model_validator
 
 from ..names import label_key_problem, label_value_problem
-from .validation import Model, ObjectName, Problem, fail, refuse
+from .validation import Model, ObjectName, Problem, fail, raise_problems
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import PodSpecArgsDict, TolerationArgsDict
@@ -17,16 +17,16 @@ if TYPE_CHECKING:
 def _value_problem(value: object) -> str:
     if isinstance(value, bool | int | float):
         # YAML parses unquoted `true` and `1` as a boolean and a number.
-        return f'must be text; write "{str(value).lower()}", in quotes'
-    return label_value_problem(value) if isinstance(value, str) else "must be text"
+        return f'must be a string; write "{str(value).lower()}" in quotes'
+    return label_value_problem(value) if isinstance(value, str) else "must be a string"
 
 
 def _node_selector(value: object) -> dict[str, str]:
     if not isinstance(value, Mapping):
-        fail("must be a mapping from label to value, like {disk: ssd}")
+        fail("must be a map from label to value, such as {disk: ssd}")
     labels: dict[str, str] = {str(key): item for key, item in value.items()}
     found = ((key, label_key_problem(key) or _value_problem(item)) for key, item in labels.items())
-    refuse(Problem((key,), labels[key], reason) for key, reason in found if reason)
+    raise_problems(Problem((key,), labels[key], reason) for key, reason in found if reason)
     return labels
 
 
@@ -40,20 +40,22 @@ def _taint_value(value: Any) -> str:
 
 def _list(example: str) -> BeforeValidator:
     def check(value: object) -> object:
-        return value if isinstance(value, list | tuple) else fail(f"must be a list, like {example}")
+        return value if isinstance(value, list | tuple) else fail(f"must be a list, such as {example}")
 
     return BeforeValidator(check)
 
 
-def _name_alone(value: object) -> object:
+def _plain_name(value: object) -> object:
     if isinstance(value, Mapping):
-        fail("must be the name alone: `- registry`, not `- name: registry`")
+        fail("must be a plain name: `- registry`, not `- name: registry`")
     return value
 
 
-def _once(names: Sequence[str]) -> Sequence[str]:
+def _unique(names: Sequence[str]) -> Sequence[str]:
     # The API server also rejects duplicates, but with a less helpful message.
-    refuse(Problem((index,), name, "is named twice") for index, name in enumerate(names) if name in names[:index])
+    raise_problems(
+        Problem((index,), name, "is listed twice") for index, name in enumerate(names) if name in names[:index]
+    )
     return names
 
 
@@ -80,31 +82,37 @@ class Toleration(Model):
     )
 
     @model_validator(mode="after")
-    def _consistent(self) -> Self:
-        refuse(_toleration_problems(self))
+    def _validate(self) -> Self:
+        raise_problems(_toleration_problems(self))
         return self
 
 
 def _toleration_problems(args: Toleration) -> list[Problem]:
     found: list[Problem] = []
     if args.operator == "Exists" and args.value:
-        found.append(Problem(("value",), args.value, "operator: Exists takes any value; remove one of the two"))
+        found.append(
+            Problem(
+                ("value",),
+                args.value,
+                "must be empty with operator: Exists, which matches any value; remove one of them",
+            )
+        )
     if args.operator == "Equal" and args.key is None:
-        found.append(Problem((), args, "names no taint: write its key, or operator: Exists for every taint"))
+        found.append(Problem((), args, "has no key; set key, or operator: Exists to tolerate every taint"))
     if args.toleration_s is not None and args.toleration_s < 0:
         found.append(Problem(("tolerationSeconds",), args.toleration_s, "must be 0 or more"))
     elif args.toleration_s is not None and args.effect != "NoExecute":
-        reason = "only effect: NoExecute takes Pods off a node; write that, or remove this"
+        reason = "requires effect: NoExecute; set that effect or remove tolerationSeconds"
         found.append(Problem(("tolerationSeconds",), args.toleration_s, reason))
     return found
 
 
 PullSecrets = Annotated[
-    Sequence[Annotated[ObjectName, BeforeValidator(_name_alone)]], _list("[registry]"), AfterValidator(_once)
+    Sequence[Annotated[ObjectName, BeforeValidator(_plain_name)]], _list("[registry]"), AfterValidator(_unique)
 ]
 
 
-class Placement(Model):
+class Scheduling(Model):
     """Scheduling and image pull settings, shared by server Pods and Sentinel Pods."""
 
     node_selector: Annotated[Mapping[str, str], PlainValidator(_node_selector)] | None = Field(
@@ -124,13 +132,13 @@ class Placement(Model):
     )
 
 
-def own_or(own: Placement, others: Placement) -> dict[str, Any]:
-    """Return the `Placement` fields of `own`, with those of `others` in place of any that are None."""
-    own_values = ((name, getattr(own, name)) for name in Placement.model_fields)
+def own_or(own: Scheduling, others: Scheduling) -> dict[str, Any]:
+    """Return the `Scheduling` fields of `own`, with those of `others` in place of any that are None."""
+    own_values = ((name, getattr(own, name)) for name in Scheduling.model_fields)
     return {name: getattr(others, name) if value is None else value for name, value in own_values}
 
 
-def place(spec: PodSpecArgsDict, args: Placement) -> PodSpecArgsDict:
+def apply_scheduling(spec: PodSpecArgsDict, args: Scheduling) -> PodSpecArgsDict:
     """Return a copy of the Pod spec with the scheduling settings applied.
 
     Empty settings are omitted, because even an empty list would change the template and replace all Pods.
@@ -160,7 +168,7 @@ def _toleration(args: Toleration) -> TolerationArgsDict:
     return toleration
 
 
-def of_a_trial(args: Placement) -> dict[str, Any] | None:
+def of_a_trial(args: Scheduling) -> dict[str, Any] | None:
     """Return the scheduling fields of the dry-run Pod in API format, or None if there are none.
 
     The priority class is omitted so that the Pod preempts nothing. `tolerationSeconds` is omitted because the Pod is

@@ -9,39 +9,39 @@ from pydantic import AfterValidator, Field, model_validator
 
 from valkeyctl.dataplane.sentinel.model import Parameters, majority
 
-from ..config.versions import DEFAULT_LINE, image_of
+from ..config.versions import DEFAULT_VERSION, image_of
 from ..manifests.tls import Tls
 from ..names import sentinel_name_problem
-from .instance import Amounts, Image, Persistence, Placed, Resources, Version, between
-from .scheduling import Placement
-from .validation import Model, Problem, fail, refuse, yaml_key
+from .instance import Amounts, Image, Location, Persistence, Resources, Version, between
+from .scheduling import Scheduling
+from .validation import Model, Problem, fail, raise_problems, yaml_key
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Validation rules.
 
-LEAST_SENTINELS = 3
+MIN_SENTINELS = 3
 #: The fields that configure the Sentinel Pods, by Python name and (below) by stack config key.
-_POD_FIELDS = ("replicas", "image", "resources", "persistence", *Placement.model_fields)
-OF_THEIR_PODS = frozenset(map(yaml_key, _POD_FIELDS))
+_POD_FIELDS = ("replicas", "image", "resources", "persistence", *Scheduling.model_fields)
+SENTINEL_POD_KEYS = frozenset(map(yaml_key, _POD_FIELDS))
 #: More Sentinels do not make a failover safer, and each one communicates with all the others.
 MAX_SENTINELS = 9
 
 
-def count(value: int) -> int:
+def _sentinel_count(value: int) -> int:
     """Validate the number of Sentinels: at least 3 to tolerate a failure, and odd to avoid an even split."""
-    if not LEAST_SENTINELS <= value <= MAX_SENTINELS or value % 2 == 0:
-        fail(f"must be odd, {LEAST_SENTINELS} to {MAX_SENTINELS}: a majority of the Sentinels decides")
+    if not MIN_SENTINELS <= value <= MAX_SENTINELS or value % 2 == 0:
+        fail(f"must be odd, {MIN_SENTINELS} to {MAX_SENTINELS}, because a failover needs a majority of the Sentinels")
     return value
 
 
-def problems(args: Sentinel) -> Iterator[Problem]:
+def _problems(args: Sentinel) -> Iterator[Problem]:
     """Yield the cross-key problems of an instance's `sentinel` settings."""
     if args.reference is not None:
         for name in _POD_FIELDS:
             if name in args.model_fields_set and getattr(args, name) is not None:
-                reason = f"belongs to the set's own Pods, which {args.reference.name} declares; write it there"
+                reason = f"configures the Sentinel Pods, which belong to {args.reference.name}; set it there"
                 yield Problem((yaml_key(name),), getattr(args, name), reason)
-    # The size of a referenced set may be filled in later; see `replication.referred`.
+    # The size of a referenced set may be filled in later; see `replication.resolve_references`.
     if args.reference is None or "replicas" in args.reference.model_fields_set:
         yield from quorum_problems(args)
 
@@ -51,18 +51,19 @@ def quorum_problems(args: Sentinel) -> Iterator[Problem]:
     if args.quorum is None:
         return
     if args.quorum > args.members:
-        yield Problem(("quorum",), args.quorum, f"there are {args.members} Sentinels")
+        yield Problem(("quorum",), args.quorum, f"must not exceed the number of Sentinels, {args.members}")
     elif args.quorum < majority(args.members) and not args.allow_small_quorum:
         reason = (
-            f"a majority of {args.members} is {majority(args.members)}; set allowSmallQuorum: true to have fewer decide"
+            f"a majority of {args.members} is {majority(args.members)}; set allowSmallQuorum: true to allow a smaller "
+            "quorum"
         )
         yield Problem(("quorum",), args.quorum, reason)
 
 
-def image_problems(args: SentinelArgs) -> Iterator[Problem]:
+def _image_problems(args: SentinelArgs) -> Iterator[Problem]:
     """Yield a problem if both `image` and `version` are set."""
     if args.image is not None and args.version is not None:
-        yield Problem(("version",), args.version, "image says which version is run; remove one of the two")
+        yield Problem(("version",), args.version, "image and version are mutually exclusive; remove one")
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -78,16 +79,16 @@ def _set_name(value: str) -> str:
 class SentinelResources(Resources):
     """Resource requests and limits of the Sentinel container."""
 
-    runs: ClassVar[str] = "a Sentinel"
-    least_memory: ClassVar[str] = "16Mi"
+    container: ClassVar[str] = "a Sentinel"
+    min_memory: ClassVar[str] = "16Mi"
 
     limits: Amounts = Field(default=Amounts(), description="Resource limits of the container.")
 
 
-class SentinelSettings(Placement):
+class SentinelSettings(Scheduling):
     """Spec keys that configure the Pods of a set of Sentinels."""
 
-    replicas: Annotated[int, AfterValidator(count)] = Field(
+    replicas: Annotated[int, AfterValidator(_sentinel_count)] = Field(
         default=3,
         description=f"Number of Sentinels, an odd number from 3 to {MAX_SENTINELS}. A failover requires a majority.",
     )
@@ -113,7 +114,7 @@ class SentinelReference(Model):
     name: Annotated[str, AfterValidator(_set_name)] = Field(
         description="Name of the instance or `ValkeySentinel` component that owns the Sentinels."
     )
-    replicas: Annotated[int, AfterValidator(count)] = Field(
+    replicas: Annotated[int, AfterValidator(_sentinel_count)] = Field(
         default=3, description="Number of Sentinels in the referenced set."
     )
 
@@ -151,8 +152,8 @@ class Sentinel(SentinelSettings):
     )
 
     @model_validator(mode="after")
-    def _consistent(self) -> Self:
-        refuse(problems(self))
+    def _validate(self) -> Self:
+        raise_problems(_problems(self))
         return self
 
     @property
@@ -170,13 +171,13 @@ class Sentinel(SentinelSettings):
         return self.reference.name if self.reference else instance
 
 
-class SentinelArgs(SentinelSettings, Placed):
+class SentinelArgs(SentinelSettings, Location):
     """Arguments of `ValkeySentinel`: the spec of a set of Sentinels, its namespace and the connection."""
 
     version: Version | None = Field(
         default=None,
         description="Minor version or release, as an alternative to `image`. If both are omitted, defaults to "
-        f'`"{DEFAULT_LINE}"`.',
+        f'`"{DEFAULT_VERSION}"`.',
     )
     tls: Tls | None = Field(
         default=None,
@@ -184,11 +185,11 @@ class SentinelArgs(SentinelSettings, Placed):
     )
 
     @model_validator(mode="after")
-    def _consistent(self) -> Self:
-        refuse(image_problems(self))
+    def _validate(self) -> Self:
+        raise_problems(_image_problems(self))
         return self
 
     @property
     def server_image(self) -> str:
         """The effective image: `image`, or else the official image of `version` or of the default version."""
-        return self.image or image_of(self.version or DEFAULT_LINE)
+        return self.image or image_of(self.version or DEFAULT_VERSION)

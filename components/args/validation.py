@@ -25,16 +25,16 @@ Path = tuple[str | int, ...]
 
 #: Keys whose values are never printed, so that a misplaced password does not end up in a log.
 _SENSITIVE_KEY = re.compile(r"pass|auth|secret|token|credential|kubeconfig|^users?$|^acl", re.IGNORECASE)
-_LONGEST_VALUE = 60
+_MAX_VALUE_LENGTH = 60
 _DIGITS = re.compile(r"(\d+)")
 
 _REASONS = {
-    "int_type": "must be a whole number",
-    "int_from_float": "must be a whole number",
+    "int_type": "must be an integer",
+    "int_from_float": "must be an integer",
     "float_type": "must be a number",
     "bool_type": "must be true or false",
-    "string_type": "must be text",
-    "dict_type": "must be a mapping",
+    "string_type": "must be a string",
+    "dict_type": "must be a map",
     "missing": "is required",
 }
 
@@ -48,7 +48,7 @@ class Problem:
     reason: str
 
 
-def refuse(problems: Iterable[Problem]) -> None:
+def raise_problems(problems: Iterable[Problem]) -> None:
     """Raise one ValidationError with all `problems`, if there are any.
 
     Inside a validator, pydantic prefixes each path with the validator's own location.
@@ -60,7 +60,7 @@ def refuse(problems: Iterable[Problem]) -> None:
         )
 
 
-def gathered(error: ValidationError, problems: Iterable[Problem]) -> NoReturn:
+def reraise_with(error: ValidationError, problems: Iterable[Problem]) -> NoReturn:
     """Raise one ValidationError with the errors of `error` and the additional `problems`."""
     known = [_to_init_details(detail) for detail in error.errors(include_url=False)]
     found = [InitErrorDetails(type=_rule(p.reason), loc=p.path, input=p.value) for p in problems]
@@ -77,25 +77,25 @@ def fail(reason: str) -> NoReturn:
     raise _rule(reason)
 
 
-def nearest(word: str, words: Iterable[str]) -> str:
+def did_you_mean(word: str, words: Iterable[str]) -> str:
     """Return the suffix ", did you mean …?" with the closest match for `word`, or "" if none is close."""
-    by_fold = {_fold(candidate): candidate for candidate in words}
-    close = get_close_matches(_fold(word), by_fold, n=1, cutoff=0.6)
-    return f", did you mean {by_fold[close[0]]}?" if close else ""
+    by_normalized = {_normalize(candidate): candidate for candidate in words}
+    close = get_close_matches(_normalize(word), by_normalized, n=1, cutoff=0.6)
+    return f", did you mean {by_normalized[close[0]]}?" if close else ""
 
 
 def unknown_key(key: str, keys: Collection[str]) -> str:
     """Return the message for an unknown key, with the closest valid key, or with all of them if none is close."""
-    return f"unknown key{nearest(key, keys) or '; known here: ' + ', '.join(sorted(keys))}"
+    return f"unknown key{did_you_mean(key, keys) or '; valid keys: ' + ', '.join(sorted(keys))}"
 
 
-def tell(
+def format_errors(
     error: ValidationError,
     model: type[BaseModel],
     root: str,
     *,
     hide: Collection[str] = (),
-    written_at: Callable[[Path], Path] = lambda path: path,
+    source_path: Callable[[Path], Path] = lambda path: path,
     if_missing: Mapping[Path, str] | None = None,
 ) -> list[str]:
     """Format each error as a line `<root>.<path> = <value>: <reason>`, and return the lines sorted by path.
@@ -105,7 +105,7 @@ def tell(
         model: The model that raised `error`. It supplies the valid keys for suggestions.
         root: Prefix of each path.
         hide: Top-level keys whose values are not shown. Values that may be passwords are never shown.
-        written_at: Function that maps a path in the model to the path at which the user wrote the value.
+        source_path: Function that maps a path in the model to the path at which the user wrote the value.
         if_missing: For each path, the reason to report instead of the default one if that required key is absent.
     """
     lines: set[tuple[str, str]] = set()
@@ -118,11 +118,11 @@ def tell(
             shown, reason = "", (if_missing or {}).get(path, reason)
         else:
             shown = _format_value(detail["input"], hide=hidden)
-        lines.add((render_path(root, written_at(path)), f"{shown}: {reason}"))
-    return in_order(path + rest for path, rest in lines)
+        lines.add((render_path(root, source_path(path)), f"{shown}: {reason}"))
+    return natural_sort(path + rest for path, rest in lines)
 
 
-def in_order(lines: Iterable[str]) -> list[str]:
+def natural_sort(lines: Iterable[str]) -> list[str]:
     """Sort lines in natural order, so that `slots.2` comes before `slots.10`."""
     return sorted(
         lines, key=lambda line: [(not p.isdigit(), int(p) if p.isdigit() else p) for p in _DIGITS.split(line)]
@@ -154,7 +154,7 @@ def _reason(detail: ErrorDetails, model: type[BaseModel], *, hide: bool) -> str:
     if kind == "literal_error":
         allowed = re.findall(r"'([^']+)'", str((detail.get("ctx") or {}).get("expected")))
         value = detail["input"]
-        return f"must be {' or '.join(allowed)}{nearest(value, allowed) if isinstance(value, str) else ''}"
+        return f"must be {' or '.join(allowed)}{did_you_mean(value, allowed) if isinstance(value, str) else ''}"
     return _REASONS.get(kind, detail["msg"])
 
 
@@ -162,9 +162,9 @@ def _mapping_expected(value: object, keys: Mapping[str, bool], *, hide: bool) ->
     """Return the message for a value that should be a map. If the map has one required key, suggest that key."""
     needed = [key for key, required in keys.items() if required]
     if len(needed) != 1:
-        return f"must be a mapping of {', '.join(keys)}"
+        return f"must be a map with the keys {', '.join(keys)}"
     show_value = isinstance(value, str | int) and not isinstance(value, bool) and not hide
-    return f"must be a mapping: write {{{needed[0]}: {value if show_value else '…'}}}"
+    return f"must be a map; write {{{needed[0]}: {value if show_value else '…'}}}"
 
 
 def _keys(model: type[BaseModel], path: Path) -> dict[str, bool]:
@@ -183,19 +183,21 @@ def _child_types(annotations: Iterable[Any], part: str | int) -> list[Any]:
         if isinstance(annotation, type) and issubclass(annotation, BaseModel):
             fields = annotation.model_fields.items()
             found += [
-                candidate for name, f in fields if part in (f.alias, name) for candidate in _choices(f.annotation)
+                candidate for name, f in fields if part in (f.alias, name) for candidate in _union_members(f.annotation)
             ]
         elif arguments := typing.get_args(annotation):
-            found += _choices(arguments[-1])
+            found += _union_members(arguments[-1])
     return found
 
 
-def _choices(annotation: Any) -> list[Any]:
+def _union_members(annotation: Any) -> list[Any]:
     """Return the members of a union except None, or else the type itself. `Annotated` is unwrapped."""
     if typing.get_origin(annotation) is typing.Annotated:
-        return _choices(typing.get_args(annotation)[0])
+        return _union_members(typing.get_args(annotation)[0])
     if typing.get_origin(annotation) in (UnionType, typing.Union):
-        return [candidate for a in typing.get_args(annotation) if a is not type(None) for candidate in _choices(a)]
+        return [
+            candidate for a in typing.get_args(annotation) if a is not type(None) for candidate in _union_members(a)
+        ]
     return [annotation]
 
 
@@ -221,10 +223,10 @@ def _format_value(value: object, *, hide: bool) -> str:
     if isinstance(value, list | tuple):
         return " = […]" if value else " = []"
     text = json.dumps(value, ensure_ascii=False, default=str)
-    return f" = {text}" if len(text) <= _LONGEST_VALUE else f" = {text[: _LONGEST_VALUE - 1]}…"
+    return f" = {text}" if len(text) <= _MAX_VALUE_LENGTH else f" = {text[: _MAX_VALUE_LENGTH - 1]}…"
 
 
-def _fold(word: str) -> str:
+def _normalize(word: str) -> str:
     return re.sub(r"[-_\s]", "", word).lower()
 
 
@@ -237,7 +239,7 @@ _BINARY = {"Ki": 10, "Mi": 20, "Gi": 30, "Ti": 40, "Pi": 50, "Ei": 60}
 _MEMORY = re.compile(r"(\d+)(b|kb?|mb?|gb?)?", re.IGNORECASE | re.ASCII)
 _MEMORY_UNITS = {"b": 1, "k": 10**3, "kb": 2**10, "m": 10**6, "mb": 2**20, "g": 10**9, "gb": 2**30}
 #: Minimum size of memory or a volume. A smaller value means that the unit is missing.
-LEAST_BYTES = 2**20
+MIN_BYTES = 2**20
 #: The largest memory value that the server can represent.
 MAX_MEMORY = 2**63 - 1
 
@@ -249,11 +251,11 @@ def quantity(text: str) -> Fraction:
     """
     match = _QUANTITY.fullmatch(text)
     if not match:
-        raise ValueError("not a quantity; written like 100m, 0.5, 128Mi, 1Gi")
+        raise ValueError("must be a Kubernetes quantity, such as 100m, 0.5, 128Mi or 1Gi")
     number, exponent, suffix = Fraction(match[1]), match[2], match[3]
     if exponent:
         if abs(int(exponent[1:])) > 30:
-            raise ValueError("not a quantity that Kubernetes can hold")
+            raise ValueError("is out of range for a Kubernetes quantity")
         return number * Fraction(10) ** int(exponent[1:])
     if suffix in _BINARY:
         return number * 2 ** _BINARY[suffix]
@@ -267,7 +269,7 @@ def size_bytes(text: str) -> int:
     """
     value = quantity(text)
     if value < 1:
-        hint = f"; m means a thousandth, did you mean {text[:-1]}Mi?" if text.endswith("m") else ""
+        hint = f"; m means milli, did you mean {text[:-1]}Mi?" if text.endswith("m") else ""
         raise ValueError(f"less than one byte{hint}")
     return int(value)
 
@@ -280,11 +282,11 @@ def memory_bytes(text: str) -> int:
     """
     match = _MEMORY.fullmatch(text)
     if not match:
-        hint = " (the server has no Mi and Gi: mb and gb are powers of 1024)" if text.endswith("i") else ""
-        raise ValueError(f"not a memory value of the server; written like 100mb, 1gb, 1048576{hint}")
+        hint = " (Valkey has no Mi or Gi; mb and gb are powers of 1024)" if text.endswith("i") else ""
+        raise ValueError(f"must be a Valkey memory value, such as 100mb, 1gb or 1048576{hint}")
     value = int(match[1]) * _MEMORY_UNITS[(match[2] or "b").lower()]
     if value > MAX_MEMORY:
-        raise ValueError("more than the server can hold")
+        raise ValueError("is too large for a Valkey memory value")
     return value
 
 

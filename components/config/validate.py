@@ -8,82 +8,100 @@ from fnmatch import fnmatchcase
 
 from valkeyctl.dataplane.info import BUFFERS
 
-from ..args.validation import Problem, memory_bytes, nearest
+from ..args.validation import Problem, did_you_mean, memory_bytes
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Reserved directives: those that the component manages, each with the reason why `config` cannot set it.
 
-_OWNED: tuple[tuple[str, str], ...] = (
+_RESERVED: tuple[tuple[str, str], ...] = (
     # Networking.
-    ("port bind bind-source-addr unixsocket unixsocketgroup unixsocketperm", "clients, peers and probes rely on it"),
-    ("protected-mode", "the server is reached from other Pods, and a password protects it"),
-    ("cluster-port", "each cluster has its own, so that no node finds another cluster at a former address"),
+    (
+        "port bind bind-source-addr unixsocket unixsocketgroup unixsocketperm",
+        "clients, peers and probes depend on the listening addresses",
+    ),
+    ("protected-mode", "other Pods must be able to connect, and a password is always required"),
+    ("cluster-port", "each cluster has its own bus port, so that a reused Pod IP cannot connect two clusters"),
     (
         "tls-port tls-cluster tls-replication tls-*-file tls-*-file-pass tls-ca-cert-dir tls-auto-reload-interval",
-        "write tls beside config",
+        "use the instance key `tls`",
     ),
-    ("rdma-*", "Pods are reached over TCP"),
+    ("rdma-*", "only TCP is supported"),
     # Topology and replication.
-    ("cluster-enabled cluster-config-file cluster-config-save-behavior", "it makes the instance a cluster"),
-    ("cluster-allow-replica-migration cluster-migration-barrier", "a replica stays with the shard that declares it"),
-    ("cluster-replica-no-failover", "the cluster heals itself by failing over"),
-    ("cluster-blacklist-ttl", "a node that left is forgotten within the server's own minute"),
-    ("replicaof", "shards and replicas are declared, not configured"),
-    ("cluster-announce-* replica-announce-ip replica-announce-port", "each Pod announces its own name and address"),
-    ("cluster-preferred-endpoint-type", "it follows from how clients reach the Pods"),
-    ("availability-zone", "it follows from the node that the Pod runs on"),
-    ("replica-read-only", "a write on a replica is lost"),
+    (
+        "cluster-enabled cluster-config-file cluster-config-save-behavior",
+        "cluster mode is determined by `architecture`",
+    ),
+    ("cluster-allow-replica-migration cluster-migration-barrier", "a replica must stay in its StatefulSet's shard"),
+    ("cluster-replica-no-failover", "automatic failover must stay enabled"),
+    ("cluster-blacklist-ttl", "`CLUSTER FORGET` must keep its default ban of 60 seconds"),
+    ("replicaof", "replication is determined by `shards` and `replicas`"),
+    (
+        "cluster-announce-* replica-announce-ip replica-announce-port",
+        "each Pod announces its own host name and address",
+    ),
+    ("cluster-preferred-endpoint-type", "it is `hostname` with `tls`, and `ip` otherwise"),
+    ("availability-zone", "the zone depends on the Pod's Kubernetes node"),
+    ("replica-read-only", "writes to a replica would be lost"),
     (
         "repl-diskless-sync repl-diskless-sync-delay repl-diskless-load",
-        "replicas are synchronised at once, without a file",
+        "a full sync is always diskless and starts immediately",
     ),
-    ("replica-ignore-disk-write-errors", "a replica stays a copy when its disk is full, and says so"),
-    ("rdb-del-sync-files", "a server that keeps nothing must not start with what it once copied"),
-    ("repl-backlog-ttl", "it is by their place in the stream that copies are compared"),
-    ("import-mode", "it is for moving data into an instance, not for running one"),
+    ("replica-ignore-disk-write-errors", "a replica with a full disk must keep its in-memory copy"),
+    ("rdb-del-sync-files", "a server without persistence must not load a stale RDB file from a full sync"),
+    (
+        "repl-backlog-ttl",
+        "failover compares replication offsets, which an RDB file records only while the backlog exists",
+    ),
+    ("import-mode", "it is meant only for the duration of a data import"),
     # Authentication and ACL.
-    ("requirepass primaryauth primaryuser", "a password never stands in a stack config; name a Secret under auth"),
-    ("aclfile user tls-auth-clients-user", "users aren't available yet"),
-    ("rename-command", "probes and `pulumi up` need the commands under their names"),
-    ("enable-debug-command enable-module-command enable-protected-configs", "it opens the host to whoever can log in"),
+    ("requirepass primaryauth primaryuser", "passwords do not belong in the stack config; use `auth.passwordSecret`"),
+    ("aclfile user tls-auth-clients-user", "ACL users are not supported yet"),
+    ("rename-command", "probes and `pulumi up` use the standard command names"),
+    (
+        "enable-debug-command enable-module-command enable-protected-configs",
+        "it would let any authenticated client run code or write files in the container",
+    ),
     # Files and the process.
     ("dir dbfilename appendfilename appenddirname", "the files are on the volume mounted at /data"),
-    ("logfile syslog-*", "the log goes to standard output, where Kubernetes keeps it"),
-    ("include", "the configuration is one file, this one"),
-    ("loadmodule", "modules aren't available yet"),
-    ("daemonize supervised pidfile", "Kubernetes runs the process"),
+    ("logfile syslog-*", "the server logs to standard output, for `kubectl logs`"),
+    ("include", "all settings must be in `config`"),
+    ("loadmodule", "modules are not supported yet"),
+    ("daemonize supervised pidfile", "the kubelet supervises the process"),
     ("oom-score-adj oom-score-adj-values", "Kubernetes sets it from the requests and limits"),
-    ("shutdown-on-sigterm shutdown-on-sigint shutdown-timeout", "a stopping primary first hands over to its replica"),
+    (
+        "shutdown-on-sigterm shutdown-on-sigint shutdown-timeout",
+        "a primary must switch over to a replica before it stops",
+    ),
 )
 
 #: Valid directives that `CONFIG GET` does not list. They are candidates for spelling suggestions.
-DIRECTIVES = ("include", "loadmodule", "rename-command", "user")
+UNLISTED_DIRECTIVES = ("include", "loadmodule", "rename-command", "user")
 
 
 #: Directives that are also reserved in a replication group. These entries take precedence, because their reasons are
 #: more specific.
-_OWNED_BY_DATASETS: tuple[tuple[str, str], ...] = (
-    ("cluster-*", "it is a cluster's; only `architecture: cluster` has it"),
-    ("min-replicas-to-write", "write minReplicasToWrite beside config"),
-    ("min-replicas-max-lag", "write minReplicasMaxLagSeconds beside config"),
-    ("replica-priority", "who is promoted is chosen by who has most of the data"),
+_RESERVED_FOR_REPLICATION: tuple[tuple[str, str], ...] = (
+    ("cluster-*", "it applies only to `architecture: cluster`"),
+    ("min-replicas-to-write", "use the instance key `minReplicasToWrite`"),
+    ("min-replicas-max-lag", "use the instance key `minReplicasMaxLagSeconds`"),
+    ("replica-priority", "the replica with the newest data is always promoted"),
 )
 
 
-def owned_reason(name: str, *, cluster: bool = True) -> str:
+def reserved_reason(name: str, *, cluster: bool = True) -> str:
     """Return why `config` cannot set `name`, or "" if it can. `cluster` is whether the servers run in cluster mode."""
-    table = _OWNED if cluster else (*_OWNED_BY_DATASETS, *_OWNED)
+    table = _RESERVED if cluster else (*_RESERVED_FOR_REPLICATION, *_RESERVED)
     return next((reason for patterns, reason in table if any(fnmatchcase(name, p) for p in patterns.split())), "")
 
 
-def owned_table() -> tuple[tuple[str, str], ...]:
+def reserved_directives() -> tuple[tuple[str, str], ...]:
     """Return `(directive or glob pattern, reason)` for each reserved directive, for the generated reference."""
-    return _patterns(_OWNED)
+    return _patterns(_RESERVED)
 
 
-def owned_by_datasets() -> tuple[tuple[str, str], ...]:
-    """Return the entries that are reserved in a replication group in addition to those of `owned_table`."""
-    return _patterns(_OWNED_BY_DATASETS)
+def reserved_for_replication() -> tuple[tuple[str, str], ...]:
+    """Return the entries that are reserved in a replication group in addition to those of `reserved_directives`."""
+    return _patterns(_RESERVED_FOR_REPLICATION)
 
 
 def _patterns(table: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
@@ -99,16 +117,16 @@ def _patterns(table: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]
 #: dataset if every key is rewritten), replica and client buffers, the replication backlog, fragmentation, and the
 #: server itself. A persistent instance needs more, because it forks for every AOF rewrite, most often under the
 #: heaviest writes. An in-memory instance forks only for a full sync.
-SHARE_IN_MEMORY = 75
-SHARE_PERSISTENT = 60
+MAXMEMORY_PERCENT_IN_MEMORY = 75
+MAXMEMORY_PERCENT_PERSISTENT = 60
 
 #: Minimum memory limit of a server. It covers the backlog and a few clients, without any keys.
-LEAST_LIMIT = "32Mi"
+MIN_SERVER_MEMORY = "32Mi"
 
 
 def default_maxmemory(limit_bytes: int, *, persistent: bool) -> int:
     """Return the default `maxmemory` in bytes for a container memory limit."""
-    return limit_bytes * (SHARE_PERSISTENT if persistent else SHARE_IN_MEMORY) // 100
+    return limit_bytes * (MAXMEMORY_PERCENT_PERSISTENT if persistent else MAXMEMORY_PERCENT_IN_MEMORY) // 100
 
 
 def replica_buffer(limit_bytes: int, maxmemory: int) -> int:
@@ -121,7 +139,7 @@ def replica_buffer(limit_bytes: int, maxmemory: int) -> int:
 
 
 #: Minimum memory limit of an agent. A reconcile needs 40 MiB with all modules imported, plus memory for the plan.
-LEAST_AGENT_LIMIT = "64Mi"
+MIN_AGENT_MEMORY = "64Mi"
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -130,11 +148,11 @@ LEAST_AGENT_LIMIT = "64Mi"
 #: A value under `config`. Lists are for settings with several entries, such as `save`.
 ConfigValue = str | int | bool | tuple[str | int, ...] | list[str | int]
 
-_CLASSES = ("normal", "replica", "pubsub")
-_EVENTS = "Ag$lshzxeKEtmdn"
+_CLIENT_CLASSES = ("normal", "replica", "pubsub")
+_KEYSPACE_EVENT_FLAGS = "Ag$lshzxeKEtmdn"
 
 #: Legacy directive name → current name. Only the current names are accepted.
-WIRE_WORDS = {
+LEGACY_NAMES = {
     "masterauth": "primaryauth",
     "masteruser": "primaryuser",
     "slaveof": "replicaof",
@@ -153,23 +171,23 @@ WIRE_WORDS = {
 }
 
 
-def plain(config: object) -> tuple[dict[str, str], list[Problem]]:
+def to_strings(config: object) -> tuple[dict[str, str], list[Problem]]:
     """Convert the values of `config` to strings. Return them, and a problem for each value that is invalid.
 
     Booleans become "yes" or "no", and lists are joined with spaces. Control characters are rejected, because a line
     break would inject another directive into `valkey.conf`.
     """
     if not isinstance(config, Mapping):
-        return {}, [Problem((), config, "must be a mapping of the server's settings")]
+        return {}, [Problem((), config, "must be a map of valkey.conf settings")]
     texts: dict[str, str] = {}
     problems: list[Problem] = []
     for name, value in config.items():
-        text = _text(value)
+        text = _to_string(value)
         if text is None:
-            reason = "must be text, a whole number, true or false, or a list of texts"
+            reason = "must be a string, an integer, a boolean or a list of strings"
             problems.append(Problem((str(name),), value, reason))
         elif re.search(r"[\x00-\x1f\x7f\u0085\u2028\u2029]", text):
-            problems.append(Problem((str(name),), value, "has a line break or another control character"))
+            problems.append(Problem((str(name),), value, "must not contain a line break or another control character"))
         else:
             texts[str(name)] = text
     return texts, problems
@@ -181,19 +199,19 @@ def check(
     """Yield one problem for each setting that is reserved, unknown, has a legacy name or has an invalid value.
 
     Args:
-        config: The settings to check, as returned by `plain`.
+        config: The settings to check, as returned by `to_strings`.
         settings: Map from each directive that the server supports to its kind; see `versions.SETTINGS`.
         server: Name of the server for messages, such as "Valkey 9.1".
         cluster: Whether the server runs in cluster mode.
     """
     for name, value in config.items():
-        reason = owned_reason(WIRE_WORDS.get(name, name), cluster=cluster)
+        reason = reserved_reason(LEGACY_NAMES.get(name, name), cluster=cluster)
         if reason:
-            yield Problem((name,), value, f"is set by the component: {reason}")
+            yield Problem((name,), value, f"is reserved: {reason}")
         elif name not in settings:
             yield Problem((name,), value, _unknown_setting(name, settings, server))
-        elif name in WIRE_WORDS:
-            yield Problem((name,), value, f"call it {WIRE_WORDS[name]}")
+        elif name in LEGACY_NAMES:
+            yield Problem((name,), value, f"is a legacy name; use {LEGACY_NAMES[name]}")
         elif problem := value_problem(name, settings[name], value):
             yield Problem((name,), value, problem)
 
@@ -207,12 +225,12 @@ def value_problem(name: str, kind: str, value: str) -> str:
         "int": _int_problem,
         "memory": _memory_problem,
         "memory-or-percent": lambda v, _: "" if re.fullmatch(r"\d{1,2}%|100%", v) else _memory_problem(v, []),
-        "special": lambda v, _: _GRAMMARS[name](v) if name in _GRAMMARS else "",
+        "special": lambda v, _: _SPECIAL_CHECKS[name](v) if name in _SPECIAL_CHECKS else "",
     }
     return checks[word](value, rest) if word in checks else ""
 
 
-def _text(value: object) -> str | None:
+def _to_string(value: object) -> str | None:
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, int):
@@ -227,19 +245,19 @@ def _text(value: object) -> str | None:
 
 def _unknown_setting(name: str, settings: Mapping[str, str], server: str) -> str:
     # Reserved directives are suggested too, so that a user who misspelled one then learns why it cannot be set.
-    candidates = [name for name in (*settings, *DIRECTIVES) if name not in WIRE_WORDS]
-    return f"{server} has no such setting{nearest(name, candidates)}"
+    candidates = [name for name in (*settings, *UNLISTED_DIRECTIVES) if name not in LEGACY_NAMES]
+    return f"{server} has no such setting{did_you_mean(name, candidates)}"
 
 
 def _enum_problem(value: str, words: list[str]) -> str:
     if value.lower() in (word.lower() for word in words):
         return ""
-    return f"must be one of {', '.join(words)}{nearest(value, words)}"
+    return f"must be one of {', '.join(words)}{did_you_mean(value, words)}"
 
 
 def _int_problem(value: str, limits: list[str]) -> str:
     if not re.fullmatch(r"-?\d{1,19}", value):
-        return "must be a whole number"
+        return "must be an integer"
     return _limits_problem(int(value), limits)
 
 
@@ -264,18 +282,21 @@ def _save_problem(value: str) -> str:
     numbers = all(re.fullmatch(r"[0-9]{1,9}", word) for word in words)
     if len(words) % 2 == 0 and numbers and all(int(seconds) for seconds in words[::2]):
         return ""
-    return 'must be pairs of seconds and changes, like "900 1 300 10", or "" for no snapshots'
+    return 'must be pairs of seconds and changes, such as "900 1 300 10", or "" to disable RDB snapshots'
 
 
 def _buffer_limit_problem(value: str) -> str:
     words = value.split()
-    usage = 'must be "<class> <hard limit> <soft limit> <soft seconds>", like "replica 256mb 64mb 60"'
+    usage = 'must be "<class> <hard limit> <soft limit> <soft seconds>", such as "replica 256mb 64mb 60"'
     if not words or len(words) % 4:
         return usage
     for index in range(0, len(words), 4):
         name, hard, soft, seconds = words[index : index + 4]
-        if name not in _CLASSES:
-            return f"has no client class {name}: {', '.join(_CLASSES)}{nearest(name, _CLASSES)}"
+        if name not in _CLIENT_CLASSES:
+            return (
+                f"unknown client class {name}; must be one of "
+                f"{', '.join(_CLIENT_CLASSES)}{did_you_mean(name, _CLIENT_CLASSES)}"
+            )
         if _memory_problem(hard, []) or _memory_problem(soft, []) or not re.fullmatch(r"[0-9]{1,9}", seconds):
             return usage
     return ""
@@ -284,14 +305,16 @@ def _buffer_limit_problem(value: str) -> str:
 def _percentiles_problem(value: str) -> str:
     words = value.split()
     valid = all(re.fullmatch(r"\d{1,3}(\.\d+)?", word) and float(word) <= 100 for word in words)
-    return "" if valid else 'must be percentiles from 0 to 100, like "50 99 99.9"'
+    return "" if valid else 'must be percentiles from 0 to 100, such as "50 99 99.9"'
 
 
 def _events_problem(value: str) -> str:
-    return "" if set(value) <= set(_EVENTS) else f"must be letters out of {_EVENTS}"
+    return (
+        "" if set(value) <= set(_KEYSPACE_EVENT_FLAGS) else f"must contain only the characters {_KEYSPACE_EVENT_FLAGS}"
+    )
 
 
-_GRAMMARS: dict[str, Callable[[str], str]] = {
+_SPECIAL_CHECKS: dict[str, Callable[[str], str]] = {
     "save": _save_problem,
     "client-output-buffer-limit": _buffer_limit_problem,
     "latency-tracking-info-percentiles": _percentiles_problem,
@@ -313,10 +336,10 @@ def canonical(name: str, value: str, *, kind: str, defaults: Mapping[str, str]) 
     """
     word, *words = kind.split(" ")
     if name == BUFFERS:
-        return _buffers({**_classes(defaults.get(name, "")), **_classes(value)})
+        return _format_buffer_limits({**_parse_buffer_limits(defaults.get(name, "")), **_parse_buffer_limits(value)})
     if word == "enum":
         return next((known for known in words if known.lower() == value.lower()), value)
-    return _SPELLINGS[word](value)
+    return _NORMALIZERS[word](value)
 
 
 def _bytes_or_percent(value: str) -> str:
@@ -324,7 +347,7 @@ def _bytes_or_percent(value: str) -> str:
 
 
 #: Kind of directive → function that normalizes its value.
-_SPELLINGS: dict[str, Callable[[str], str]] = {
+_NORMALIZERS: dict[str, Callable[[str], str]] = {
     "bool": str.lower,
     "int": lambda value: str(int(value)),
     "memory": lambda value: str(memory_bytes(value)),
@@ -334,13 +357,13 @@ _SPELLINGS: dict[str, Callable[[str], str]] = {
 }
 
 
-def _classes(value: str) -> dict[str, tuple[str, ...]]:
+def _parse_buffer_limits(value: str) -> dict[str, tuple[str, ...]]:
     """Parse `client-output-buffer-limit` into a map from client class to (hard limit, soft limit, seconds)."""
     words = value.replace("slave", "replica").split()
     return {words[index]: tuple(words[index + 1 : index + 4]) for index in range(0, len(words), 4)}
 
 
-def _buffers(classes: Mapping[str, tuple[str, ...]]) -> str:
+def _format_buffer_limits(classes: Mapping[str, tuple[str, ...]]) -> str:
     return " ".join(
         f"{name} {memory_bytes(hard)} {memory_bytes(soft)} {int(seconds)}"
         for name, (hard, soft, seconds) in classes.items()

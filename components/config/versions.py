@@ -23,7 +23,7 @@ DEFAULTS: dict[str, dict[str, str]] = {version: entry["defaults"] for version, e
 REPOSITORY = "valkey/valkey"
 #: Minor version → the release that it selects.
 RELEASES = {"8.1": "8.1.8", "9.1": "9.1.2"}
-DEFAULT_LINE = "9.1"
+DEFAULT_VERSION = "9.1"
 #: The oldest supported minor version.
 OLDEST = (8, 0)
 
@@ -37,27 +37,27 @@ _REFERENCE = re.compile(
 )
 
 
-def reference_problem(image: str, like: str) -> str:
+def reference_problem(image: str, example: str) -> str:
     """Return why `image` is not an image reference with a tag or digest, or "" if it is one.
 
-    `like` is an example reference with a tag, for the message.
+    `example` is an example reference with a tag, for the message.
     """
     match = _REFERENCE.fullmatch(image)
     if not match:
-        return f"not an image reference; written like {like}"
+        return f"must be an image reference, such as {example}"
     if not match["tag"] and not match["digest"]:
-        tag = like.rpartition(":")[2]
-        return f"names no tag and no digest, so it would mean another version tomorrow; write {image}:{tag}"
+        tag = example.rpartition(":")[2]
+        return f"must have a tag or digest to pin the version, such as {image}:{tag}"
     return ""
 
 
 def image_problem(image: str) -> str:
     """Return why `image` is not a usable server image, or "". Only the reference is checked, not the image."""
-    if problem := reference_problem(image, f"{REPOSITORY}:{RELEASES[DEFAULT_LINE]}"):
+    if problem := reference_problem(image, f"{REPOSITORY}:{RELEASES[DEFAULT_VERSION]}"):
         return problem
     version = version_of(image)
     if version and version < OLDEST:
-        return f"Valkey before {OLDEST[0]}.{OLDEST[1]} isn't supported; the versions are {_describe_versions()}"
+        return f"Valkey before {OLDEST[0]}.{OLDEST[1]} is not supported; supported versions: {_describe_versions()}"
     return ""
 
 
@@ -70,8 +70,8 @@ def version_problem(version: str) -> str:
     if match and match[1] in RELEASES:
         return ""
     usable_as_image = match and not image_problem(image_of(version))
-    instead = f"write `image: {image_of(version)}`" if usable_as_image else "another one can be named by its image"
-    return f"not a version that is known here: {_describe_versions()} ({instead})"
+    instead = f"use `image: {image_of(version)}`" if usable_as_image else "use `image` for any other version"
+    return f"unknown version; supported versions: {_describe_versions()} ({instead})"
 
 
 def image_of(version: str) -> str:
@@ -113,8 +113,8 @@ def start_only_of(image: str) -> frozenset[str]:
     For a version that is not in the catalog, return the union of all known versions: an unnecessary Pod replacement is
     better than a setting that never takes effect.
     """
-    line = _minor_version(image)
-    return START_ONLY[line] if line in START_ONLY else frozenset[str]().union(*START_ONLY.values())
+    minor = _minor_version(image)
+    return START_ONLY[minor] if minor in START_ONLY else frozenset[str]().union(*START_ONLY.values())
 
 
 def defaults_of(image: str) -> dict[str, str]:
@@ -122,10 +122,10 @@ def defaults_of(image: str) -> dict[str, str]:
     return _table_for(DEFAULTS, image)
 
 
-def older_lines(image: str) -> tuple[str, ...]:
+def older_minor_versions(image: str) -> tuple[str, ...]:
     """Return the known minor versions that are older than the image's, or none if the tag has no version."""
     version = version_of(image)
-    return tuple(line for line in RELEASES if version and _numbers(line) < version)
+    return tuple(minor for minor in RELEASES if version and _numbers(minor) < version)
 
 
 def version_label(image: str) -> str | None:
@@ -141,18 +141,18 @@ def _minor_version(image: str) -> str:
 
 
 def _table_for(tables: dict[str, dict[str, str]], image: str) -> dict[str, str]:
-    line = _minor_version(image)
-    if line in tables:
-        return tables[line]
+    minor = _minor_version(image)
+    if minor in tables:
+        return tables[minor]
     merged: dict[str, str] = {}
     for known in sorted(tables, key=_numbers):
         merged |= tables[known]
     return merged
 
 
-def _numbers(line: str) -> tuple[int, ...]:
-    return tuple(int(part) for part in line.split("."))
+def _numbers(minor: str) -> tuple[int, ...]:
+    return tuple(int(part) for part in minor.split("."))
 
 
 def _describe_versions() -> str:
-    return ", ".join(f"{line} ({RELEASES[line]})" for line in sorted(RELEASES, key=_numbers, reverse=True))
+    return ", ".join(f"{minor} ({RELEASES[minor]})" for minor in sorted(RELEASES, key=_numbers, reverse=True))

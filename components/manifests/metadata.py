@@ -26,7 +26,7 @@ NO_WAIT = {"pulumi.com/skipAwait": "true"}
 #: Forces server-side apply. Otherwise a field changed by `kubectl patch`, `edit` or `scale` causes a conflict that
 #: fails the `pulumi up` that would revert it. This is safe because `Preflight` rejects objects of other owners. It is
 #: an annotation instead of a provider option so that it also works with a provider that the program passes in.
-PUT_BACK = {"pulumi.com/patchForce": "true"}
+FORCE_APPLY = {"pulumi.com/patchForce": "true"}
 
 
 def selector(instance: str, shard: int | None = None) -> dict[str, str]:
@@ -66,5 +66,5 @@ class Identity:
             "name": name,
             "namespace": self.namespace,
             "labels": self.labels(shard),
-            "annotations": {OWNER_ANNOTATION: self.owner, **PUT_BACK, **(annotations or {})},
+            "annotations": {OWNER_ANNOTATION: self.owner, **FORCE_APPLY, **(annotations or {})},
         }

@@ -18,7 +18,7 @@ from valkeyctl.kube.labels import (
 from valkeyctl.providers.agent_bundle import BUNDLE_FILE
 
 from ..args.instance import Agent, Amounts, Resources, SecretKey
-from ..args.scheduling import Placement, place
+from ..args.scheduling import Scheduling, apply_scheduling
 from ..config.render import DATA_DIR
 from ..config.versions import is_9_or_newer
 from ..names import Names
@@ -50,16 +50,16 @@ CONFIG_DIR = "/etc/valkey"
 SECRET_DIR = "/etc/valkey-secret"  # noqa: S105 - a directory, not a secret
 RUN_DIR = "/run/valkey"
 #: The agent derives this path from `RUN_DIR`.
-KEPT_DIR = f"{RUN_DIR}-kept"
+SAVED_CONFIG_DIR = f"{RUN_DIR}-kept"
 DATA_VOLUME = "data"
-KEPT_VOLUME = "kept"
+SAVED_CONFIG_VOLUME = "kept"
 
 
 #: UID and GID of the server in the official Valkey images.
-USER = 999
+VALKEY_UID = 999
 
 
-def whole_pod(containers: Sequence[ContainerArgsDict], placement: Placement, *, grace_s: int) -> PodSpecArgsDict:
+def base_pod_spec(containers: Sequence[ContainerArgsDict], placement: Scheduling, *, grace_s: int) -> PodSpecArgsDict:
     """Return the Pod spec fields that all Pods share. `grace_s` is the termination grace period in seconds."""
     spec: PodSpecArgsDict = {
         "containers": list(containers),
@@ -69,17 +69,17 @@ def whole_pod(containers: Sequence[ContainerArgsDict], placement: Placement, *, 
         "termination_grace_period_seconds": grace_s,
         "security_context": {
             "run_as_non_root": True,
-            "run_as_user": USER,
-            "run_as_group": USER,
-            "fs_group": USER,
+            "run_as_user": VALKEY_UID,
+            "run_as_group": VALKEY_UID,
+            "fs_group": VALKEY_UID,
             "fs_group_change_policy": "OnRootMismatch",
             "seccomp_profile": {"type": "RuntimeDefault"},
         },
     }
-    return place(spec, placement)
+    return apply_scheduling(spec, placement)
 
 
-def locked_down() -> SecurityContextArgsDict:
+def restricted_security_context() -> SecurityContextArgsDict:
     """Return a container security context for the `restricted` Pod Security Standard, with a read-only root."""
     return {
         "allow_privilege_escalation": False,
@@ -88,13 +88,13 @@ def locked_down() -> SecurityContextArgsDict:
     }
 
 
-def required(resources: Resources) -> ResourceRequirementsArgsDict:
+def resource_requirements(resources: Resources) -> ResourceRequirementsArgsDict:
     """Return the resource requirements of a container, omitting unset values."""
     return {"requests": _amounts(resources.requests), "limits": _amounts(resources.limits)}
 
 
-def pod_environment(names: Names, more: Mapping[str, str] | None = None) -> list[EnvVarArgsDict]:
-    """Return the variables that identify the Pod, followed by `more`, which can reference them as in `$(POD_NAME)`."""
+def pod_environment(names: Names, extra: Mapping[str, str] | None = None) -> list[EnvVarArgsDict]:
+    """Return the variables that identify the Pod, followed by `extra`, which can reference them as in `$(POD_NAME)`."""
 
     return [
         from_field("POD_NAME", "metadata.name"),
@@ -102,7 +102,7 @@ def pod_environment(names: Names, more: Mapping[str, str] | None = None) -> list
         from_field("POD_IP", "status.podIP"),
         # The host name that peers and clients use, and verify the TLS certificate against.
         {"name": "POD_HOST", "value": f"$(POD_NAME).{names.headless}.$(POD_NAMESPACE).svc"},
-        *({"name": name, "value": value} for name, value in (more or {}).items()),
+        *({"name": name, "value": value} for name, value in (extra or {}).items()),
     ]
 
 
@@ -127,9 +127,9 @@ ORDINAL_LABEL = "apps.kubernetes.io/pod-index"
 SKEW_BY_ORDINAL = 2
 
 
-def kept_apart(copies: Mapping[str, str]) -> AffinityArgsDict:
-    """Return a preferred anti-affinity among the Pods labeled `copies`: by Kubernetes node first, then by zone."""
-    label_selector: LabelSelectorArgsDict = {"match_labels": dict(copies)}
+def anti_affinity(labels: Mapping[str, str]) -> AffinityArgsDict:
+    """Return a preferred anti-affinity among the Pods with `labels`: by Kubernetes node first, then by zone."""
+    label_selector: LabelSelectorArgsDict = {"match_labels": dict(labels)}
     return {
         "pod_anti_affinity": {
             "preferred_during_scheduling_ignored_during_execution": [
@@ -140,8 +140,8 @@ def kept_apart(copies: Mapping[str, str]) -> AffinityArgsDict:
     }
 
 
-def spread(voters: Mapping[str, str], *, by_ordinal: bool = False) -> list[TopologySpreadConstraintArgsDict]:
-    """Return soft constraints that spread the Pods labeled `voters` evenly across Kubernetes nodes and zones.
+def topology_spread(labels: Mapping[str, str], *, by_ordinal: bool = False) -> list[TopologySpreadConstraintArgsDict]:
+    """Return soft constraints that spread the Pods with `labels` evenly across Kubernetes nodes and zones.
 
     With `by_ordinal`, only Pods of the same ordinal are counted together. A cluster's initial primaries, which are its
     voters, all have ordinal 0. An even spread of all Pods could still put most of them on one Kubernetes node.
@@ -151,7 +151,7 @@ def spread(voters: Mapping[str, str], *, by_ordinal: bool = False) -> list[Topol
             "max_skew": SKEW_BY_ORDINAL if by_ordinal else 1,
             "topology_key": key,
             "when_unsatisfiable": "ScheduleAnyway",
-            "label_selector": {"match_labels": dict(voters)},
+            "label_selector": {"match_labels": dict(labels)},
         }
         for key in (HOST_KEY, ZONE_KEY)
     ]
@@ -169,10 +169,10 @@ BUNDLE_DIR = "/opt/agent"
 #: The standard path at which Kubernetes clients find the ServiceAccount credentials.
 TOKEN_DIR = "/var/run/secrets/kubernetes.io/serviceaccount"  # noqa: S105 - a directory, not a secret
 #: The token lifetime that Kubernetes uses by default. The kubelet renews the token well before it expires.
-TOKEN_LIFE_S = 3607
+TOKEN_LIFETIME_S = 3607
 #: Mount path of the desired state. It only shows the agent that one exists; the agent reads it from the API server.
-DECLARED_DIR = "/etc/valkey-declared"
-_CODE, _DECLARED, _TOKEN = "agent", "declared", "agent-api"
+DESIRED_STATE_DIR = "/etc/valkey-declared"
+_CODE, _DESIRED_STATE, _TOKEN = "agent", "declared", "agent-api"
 
 
 @dataclass(frozen=True)
@@ -224,11 +224,11 @@ def agent_container(agent: PodAgent) -> ContainerArgsDict:
             },
         ],
         "ports": [{"name": "agent", "container_port": AGENT_PORT, "protocol": "TCP"}],
-        "resources": required(agent.settings.resources),
-        "security_context": locked_down(),
+        "resources": resource_requirements(agent.settings.resources),
+        "security_context": restricted_security_context(),
         "termination_message_policy": "FallbackToLogsOnError",
         "liveness_probe": {
-            "http_get": ask("/alive"),
+            "http_get": agent_http_get("/alive"),
             "period_seconds": 10,
             "timeout_seconds": 5,
             "failure_threshold": 6,
@@ -237,18 +237,18 @@ def agent_container(agent: PodAgent) -> ContainerArgsDict:
             {"name": "config", "mount_path": CONFIG_DIR, "read_only": True},
             {"name": PASSWORD_VOLUME, "mount_path": SECRET_DIR, "read_only": True},
             {"name": "run", "mount_path": RUN_DIR},
-            {"name": KEPT_VOLUME, "mount_path": KEPT_DIR},
+            {"name": SAVED_CONFIG_VOLUME, "mount_path": SAVED_CONFIG_DIR},
             # The agent reads the replication offset from the files of a stopped server.
             {"name": DATA_VOLUME, "mount_path": DATA_DIR, "read_only": True},
             {"name": _CODE, "mount_path": BUNDLE_DIR, "read_only": True},
-            {"name": _DECLARED, "mount_path": DECLARED_DIR, "read_only": True},
+            {"name": _DESIRED_STATE, "mount_path": DESIRED_STATE_DIR, "read_only": True},
             {"name": _TOKEN, "mount_path": TOKEN_DIR, "read_only": True},
             *agent.mounts,
         ],
     }
 
 
-def ask(path: str) -> HTTPGetActionArgsDict:
+def agent_http_get(path: str) -> HTTPGetActionArgsDict:
     """Return an HTTP GET of `path` on the Pod's agent, for a probe or hook of any container."""
     return {"path": path, "port": AGENT_PORT, "scheme": "HTTP"}
 
@@ -261,13 +261,13 @@ def agent_volumes(names: Names) -> list[VolumeArgsDict]:
     """
     return [
         {"name": _CODE, "config_map": {"name": names.agent}},
-        {"name": _DECLARED, "config_map": {"name": names.declared, "optional": True}},
+        {"name": _DESIRED_STATE, "config_map": {"name": names.declared, "optional": True}},
         {
             "name": _TOKEN,
             "projected": {
                 "default_mode": 0o440,
                 "sources": [
-                    {"service_account_token": {"path": "token", "expiration_seconds": TOKEN_LIFE_S}},
+                    {"service_account_token": {"path": "token", "expiration_seconds": TOKEN_LIFETIME_S}},
                     {"config_map": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
                     {
                         "downward_api": {
@@ -320,7 +320,7 @@ class ServerPod:
     agent: PodAgent
     config_hash: str
     persistent: bool
-    placement: Placement = field(default=Placement(), hash=False)
+    placement: Scheduling = field(default=Scheduling(), hash=False)
     restart: str | None = None
     volumes: Sequence[VolumeArgsDict] = ()
     mounts: Sequence[VolumeMountArgsDict] = ()
@@ -334,10 +334,12 @@ def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
     """Return the Pod template of a shard. It must be deterministic, because any change marks the Pods as outdated."""
     spec: PodSpecArgsDict = {
         "service_account_name": pod.names.agent,
-        **whole_pod([_server_container(pod)], pod.placement, grace_s=GRACE_PERSISTENT_S if pod.persistent else GRACE_S),
+        **base_pod_spec(
+            [_server_container(pod)], pod.placement, grace_s=GRACE_PERSISTENT_S if pod.persistent else GRACE_S
+        ),
         # Separate the members of a shard, and spread the primaries, because an election needs a majority of them.
-        "affinity": kept_apart(selector(pod.names.instance, pod.shard)),
-        "topology_spread_constraints": spread(selector(pod.names.instance), by_ordinal=pod.cluster),
+        "affinity": anti_affinity(selector(pod.names.instance, pod.shard)),
+        "topology_spread_constraints": topology_spread(selector(pod.names.instance), by_ordinal=pod.cluster),
         "init_containers": [agent_container(pod.agent)],
         "volumes": _volumes(pod),
     }
@@ -349,7 +351,7 @@ def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
                 CONFIG_ANNOTATION: pod.config_hash,
                 AGENT_ANNOTATION: pod.agent.digest,
                 # Otherwise this emptyDir, which holds only a copy of the settings, blocks the autoscaler's scale-down.
-                "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes": KEPT_VOLUME,
+                "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes": SAVED_CONFIG_VOLUME,
                 **({RESTART_ANNOTATION: pod.restart} if pod.restart else {}),
                 **({REVISION_ANNOTATION: pod.revision} if pod.revision else {}),
             },
@@ -366,8 +368,8 @@ def _server_container(pod: ServerPod) -> ContainerArgsDict:
         "command": ["sh", f"{CONFIG_DIR}/{pod.script}"],
         "env": pod_environment(pod.names, pod.environment),
         "ports": [{"name": "valkey", "container_port": CLIENT_PORT, "protocol": "TCP"}],
-        "resources": required(pod.resources),
-        "security_context": locked_down(),
+        "resources": resource_requirements(pod.resources),
+        "security_context": restricted_security_context(),
         # If the server fails to start, its last log lines then appear in the Pod status.
         "termination_message_policy": "FallbackToLogsOnError",
         # Allow an hour, because the startup gate may wait for a failover, and a large dataset loads slowly. Probe every
@@ -396,24 +398,24 @@ def _lifecycle(pod: ServerPod) -> LifecycleArgsDict:
     is not restricted to the kubelet.
     """
     if pod.cluster and is_9_or_newer(pod.image):
-        return {"pre_stop": {"http_get": ask("/may-end")}}
+        return {"pre_stop": {"http_get": agent_http_get("/may-end")}}
     return {"pre_stop": {"exec_": {"command": ["sh", f"{CONFIG_DIR}/handover.sh"]}}}
 
 
 def _agent_probe(path: str, *, period_s: int, failures: int) -> ProbeArgsDict:
     """Return a probe that queries the agent for the server's state. Unlike an exec probe, it starts no process."""
     return {
-        "http_get": ask(path),
+        "http_get": agent_http_get(path),
         "period_seconds": period_s,
         "timeout_seconds": 5,
         "failure_threshold": failures,
     }
 
 
-def _exec_probe(question: str, *, period_s: int, failures: int) -> ProbeArgsDict:
+def _exec_probe(probe: str, *, period_s: int, failures: int) -> ProbeArgsDict:
     """Return a probe that checks the server directly, by running `probe.sh` in its container."""
     return {
-        "exec_": {"command": ["sh", f"{CONFIG_DIR}/probe.sh", question]},
+        "exec_": {"command": ["sh", f"{CONFIG_DIR}/probe.sh", probe]},
         "period_seconds": period_s,
         "timeout_seconds": 5,
         "failure_threshold": failures,
@@ -435,7 +437,7 @@ def _volumes(pod: ServerPod) -> list[VolumeArgsDict]:
         {"name": "run", "empty_dir": {"medium": "Memory", "size_limit": "1Mi"}},
         # On disk, to keep the Pod's last settings across a reboot of its Kubernetes node. By then the ConfigMap may
         # hold settings for a newer server version.
-        {"name": KEPT_VOLUME, "empty_dir": {}},
+        {"name": SAVED_CONFIG_VOLUME, "empty_dir": {}},
     ]
     if not pod.persistent:
         volumes.append({"name": DATA_VOLUME, "empty_dir": {}})

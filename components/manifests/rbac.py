@@ -81,13 +81,13 @@ def policy_rules(rules: Iterable[Rule]) -> list[PolicyRuleArgsDict]:
     result: list[PolicyRuleArgsDict] = []
     for rule in rules:
         policy_rule: PolicyRuleArgsDict = {
-            "api_groups": _texts(rule["apiGroups"]),
-            "resources": _texts(rule["resources"]),
-            "verbs": _texts(rule["verbs"]),
+            "api_groups": _inputs(rule["apiGroups"]),
+            "resources": _inputs(rule["resources"]),
+            "verbs": _inputs(rule["verbs"]),
         }
         if names := rule.get("resourceNames"):
             # An empty list would grant access to all objects.
-            policy_rule["resource_names"] = _texts(names)
+            policy_rule["resource_names"] = _inputs(names)
         result.append(policy_rule)
     return result
 
@@ -102,5 +102,5 @@ def subjects(names: Names, namespace: pulumi.Input[str]) -> list[SubjectArgsDict
     return [{"kind": "ServiceAccount", "name": names.agent, "namespace": namespace}]
 
 
-def _texts(values: Sequence[str]) -> list[pulumi.Input[str]]:
+def _inputs(values: Sequence[str]) -> list[pulumi.Input[str]]:
     return list(values)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     import pulumi
     from pulumi_kubernetes.core.v1 import VolumeArgsDict, VolumeMountArgsDict
 
-    Reference = dict[str, pulumi.Input[str] | None]
+    CredentialsInput = dict[str, pulumi.Input[str] | None]
 
 #: Mount path of the certificates, which is the same in every container.
 TLS_DIR = "/etc/valkey-tls"
@@ -66,7 +66,7 @@ def volume(tls: Tls) -> VolumeArgsDict:
     }
 
 
-def listening(port: int) -> dict[str, str]:
+def listener_directives(port: int) -> dict[str, str]:
     """Return the directives that make a server or Sentinel accept only TLS on `port`, and use TLS for replication."""
     return {
         "port": "0",
@@ -78,17 +78,17 @@ def listening(port: int) -> dict[str, str]:
     }
 
 
-def of_a_server(port: int, *, cluster: bool) -> dict[str, str]:
+def server_directives(port: int, *, cluster: bool) -> dict[str, str]:
     """Return the TLS directives of a server, with a Unix socket so that probes and the agent need no certificate."""
     return {
-        **listening(port),
+        **listener_directives(port),
         **({"tls-cluster": "yes"} if cluster else {}),
         "unixsocket": str(Environment.run / SOCKET),
         "unixsocketperm": "700",
     }
 
 
-def known(credentials: Reference, tls: Tls | None) -> Reference:
+def known(credentials: CredentialsInput, tls: Tls | None) -> CredentialsInput:
     """Return `credentials` with the name of the TLS Secret added under "tls", if TLS is enabled."""
     return {**credentials, "tls": tls.secret_name} if tls else credentials
 

@@ -1,26 +1,26 @@
 #!/bin/sh
-# A prompt on the server of this Pod, signed in; with arguments it runs one command:
+# Opens an authenticated valkey-cli prompt on this Pod's server, or runs the command given as arguments:
 #   kubectl exec -it POD -c server -- sh /etc/valkey/cli.sh
 #   kubectl exec POD -c server -- sh /etc/valkey/cli.sh cluster nodes
 set -eu
 
-# The tool takes both from its environment: 8.1 knows the old names of the variables only.
+# Valkey 8.1 reads only the REDISCLI_* variables. The x preserves trailing newlines in the password.
 password="$(cat "${VALKEY_RUN:-/run/valkey}/password" && printf x)"
 password="${password%x}"
 export VALKEYCLI_AUTH="$password" REDISCLI_AUTH="$password"
-# The root file system is read-only, and a history of commands may hold data.
+# The root file system is read-only, and the command history could contain data.
 export VALKEYCLI_HISTFILE=/dev/null REDISCLI_HISTFILE=/dev/null
 
 cli="${VALKEY_CLI:-valkey-cli}" port="${VALKEY_PORT:-6379}" tls="${VALKEY_TLS:-}"
 if [ -z "$tls" ]; then exec "$cli" -c -p "$port" "$@"; fi
 
-secure() {
+tls_cli() {
   "$cli" --tls --cacert "$tls/ca.crt" --cert "$tls/tls.crt" --key "$tls/tls.key" -c -p "$port" "$@"
 }
-if why=$(secure ping 2>&1); then
-  secure "$@"
+if error=$(tls_cli ping 2>&1); then
+  tls_cli "$@"
 else
-  # It must not be out of reach just when its certificate is the trouble.
-  echo "cli.sh: $why. This is the server of this Pod, by its socket" >&2
+  # Fall back to the Unix socket, so that the server stays accessible when its certificate is invalid.
+  echo "cli.sh: $error. Using the Unix socket instead" >&2
   exec "$cli" -s "${VALKEY_RUN:-/run/valkey}/server.sock" "$@"
 fi

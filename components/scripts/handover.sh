@@ -1,45 +1,46 @@
 #!/bin/sh
-# Before the server of this Pod is stopped: has the agent hand the shard over to a replica, and waits until that is done.
-# For servers before 9.0, which don't do it themselves. Always ends well, and in time: the server stops in any case.
-# Asks in the same way as start.sh does.
+# preStop hook: requests a switchover to a replica from the agent, and waits for the result.
+#
+# Used by replication groups, and by clusters before Valkey 9.0, which lack `shutdown-on-sigterm failover`. Always exits
+# with 0, because the server stops in any case. The IPC protocol is described in start.sh.
 set -eu
 umask 077
 
-door="${VALKEY_RUN:-/run/valkey}/handover"
-if [ ! -p "$door/wake" ] || [ ! -p "$door/go" ]; then
+ipc_dir="${VALKEY_RUN:-/run/valkey}/handover"
+if [ ! -p "$ipc_dir/wake" ] || [ ! -p "$ipc_dir/go" ]; then
   exit 0
 fi
-exec 3<>"$door/wake" 4<>"$door/go"
+exec 3<>"$ipc_dir/wake" 4<>"$ipc_dir/go"
 
 token=$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')
-printf '%s\n' "$token" >"$door/request.new"
-mv -f "$door/request.new" "$door/request"
+printf '%s\n' "$token" >"$ipc_dir/request.new"
+mv -f "$ipc_dir/request.new" "$ipc_dir/request"
 echo >&3
 
-# An agent that doesn't answer must not take the time that the server needs to stop in. One that waits for a replica
-# rings a few times a second.
+# An unresponsive agent must not use up the termination grace period. A live agent writes to `go` several times per
+# second while it waits for a replica, so give up after one timer interval without such a heartbeat.
 (
   for _ in 1 2 3 4 5 6 7 8 9; do
     sleep "${VALKEY_HANDOVER_S:-12}"
-    echo late >&4
+    echo timeout >&4
   done
 ) >/dev/null 2>&1 &
-alarm=$!
+timer=$!
 
-answered="" what="" silent=yes
-while [ "$answered" != "$token" ]; do
-  { read -r answered what <"$door/permit"; } 2>/dev/null || answered=""
-  if [ "$answered" != "$token" ]; then
-    what=""
-    read -r rung <&4
-    if [ "$rung" != late ]; then
-      silent=""
-    elif [ -n "$silent" ]; then
+reply_token="" result="" no_heartbeat=yes
+while [ "$reply_token" != "$token" ]; do
+  { read -r reply_token result <"$ipc_dir/permit"; } 2>/dev/null || reply_token=""
+  if [ "$reply_token" != "$token" ]; then
+    result=""
+    read -r event <&4
+    if [ "$event" != timeout ]; then
+      no_heartbeat=""
+    elif [ -n "$no_heartbeat" ]; then
       break
     else
-      silent=yes
+      no_heartbeat=yes
     fi
   fi
 done
-kill "$alarm" 2>/dev/null || true
-echo "handover.sh: ${what:-the agent did not answer in time}"
+kill "$timer" 2>/dev/null || true
+echo "handover.sh: ${result:-the agent did not respond in time}"

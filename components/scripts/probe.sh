@@ -1,41 +1,40 @@
 #!/bin/sh
-# Tells the kubelet whether the server of this Pod lives: `probe.sh live`. Exit code 0 means yes; what it prints shows in
-# the Pod's events. Whether it is started and ready, the agent tells.
+# Liveness probe of this Pod's server: `probe.sh live`. On failure, the output appears in the Pod's Events. The agent
+# serves the startup and readiness probes.
 #
-# A server that loads its dataset, runs a long script, can't write to its disk, or has no room for another client does
-# answer, so it lives: killing it would only make things worse. The agent isn't asked: a server that serves isn't stopped
-# because of a fault beside it.
+# A server that is loading its dataset, running a long script, unable to write to disk or at `maxclients` replies with
+# an error. It counts as live, because a restart would not help. The probe bypasses the agent, so that an agent failure
+# does not restart a healthy server.
 set -eu
 
 run="${VALKEY_RUN:-/run/valkey}"
 
-# The command line tool takes the password from its environment: 8.1 knows the old name of the variable only. The x keeps
-# line breaks at the password's end.
+# Valkey 8.1 reads only the REDISCLI_* variables. The x preserves trailing newlines in the password.
 password="$(cat "$run/password" && printf x)"
 password="${password%x}"
 export VALKEYCLI_AUTH="$password" REDISCLI_AUTH="$password"
 
-ask() {
-  # A server that speaks TLS has a socket beside: it doesn't stop living when its certificate runs out.
+run_cli() {
+  # With TLS, use the Unix socket, so that an expired certificate does not fail the probe.
   if [ -n "${VALKEY_TLS:-}" ]; then set -- -s "$run/server.sock"; else set -- -p "${VALKEY_PORT:-6379}"; fi
   "${VALKEY_CLI:-valkey-cli}" "$@" 2>&1
 }
 
-no() {
+fail() {
   echo "$1"
   exit 1
 }
 
 case "${1:-}" in
 live)
-  answer=$(echo PING | ask) || true
-  case "$answer" in
+  reply=$(echo PING | run_cli) || true
+  case "$reply" in
   *PONG* | *LOADING* | *BUSY* | *MASTERDOWN* | *MISCONF* | *NOAUTH* | *WRONGPASS* | *NOPERM*) exit 0 ;;
   *"max number of clients"*) exit 0 ;;
-  *) no "no answer: $answer" ;;
+  *) fail "PING failed: $reply" ;;
   esac
   ;;
 *)
-  no "usage: probe.sh live"
+  fail "usage: probe.sh live"
   ;;
 esac

@@ -1,19 +1,18 @@
 #!/bin/sh
-# Starts the Sentinel of this Pod. POSIX shell; needs sed, mv, sha1sum and sha256sum, which every image of the server has.
+# Starts this Pod's Sentinel. POSIX sh; requires sed, mv, sha1sum and sha256sum, which every Valkey image has.
 #
-# A Sentinel writes what it knows into its own file: whom it monitors, what it has voted for, whom it has met. The file
-# is written anew at each start: what the program declares, the id that belongs to this Pod, and of what the last run
-# left only what is known to be good. An address in it is one that a Pod had once, and whoever has it now is somebody else.
+# A Sentinel saves its state in sentinel.conf: the monitored primaries, the epochs, and the known replicas and peers.
+# This script regenerates the file at each start from the ConfigMap, the Pod's stable ID, and the valid lines of the
+# saved state. Lines with an IP address are dropped, because another Pod may have that address by now.
 set -eu
 umask 077
 
 config="${VALKEY_CONFIG_DIR:-/etc/valkey}"
 secrets="${VALKEY_SENTINEL_SECRETS:-/etc/valkey-sentinel}"
-kept="${VALKEY_DATA:-/data}/sentinel.conf"
+state_file="${VALKEY_DATA:-/data}/sentinel.conf"
 domain=".${POD_HOST#*.}"
 
-# Passwords go into the file in the form in which Sentinel reads them: their hashes where others sign in here, and in
-# quotes where it signs in elsewhere. The x keeps line breaks at the end.
+# ACL users get password hashes, and outgoing connections get the quoted password. The x preserves trailing newlines.
 hash_of() {
   sha256sum <"$secrets/$1" | { read -r hash _ && echo "$hash"; }
 }
@@ -22,22 +21,24 @@ operator="${operator%x}"
 case "$operator" in
 "" | *"
 "*)
-  echo "sentinel.sh: the Sentinels' password is empty, or has a line break" >&2
+  echo "sentinel.sh: the Sentinels' password is empty or contains a line break" >&2
   exit 1
   ;;
 esac
 quoted=$(printf '%s' "$operator" | sed -e 's/\\/\\\\/g' -e 's/"/\\"/g')
 id=$(printf '%s' "$POD_NAMESPACE/$POD_NAME" | sha1sum | { read -r hash _ && echo "$hash"; })
 
-is_name() { # a host as our Pods announce it, and no address
+# Succeeds if $1 is a DNS name, and not an IP address.
+is_hostname() {
   case "$1" in
   *[!A-Za-z0-9.-]* | -* | .* | "") return 1 ;;
   *[A-Za-z]*.*) return 0 ;;
   *) return 1 ;;
   esac
 }
-is_server() { # a name that only a server of the instance has: that is monitored as <namespace>.<instance>
-  is_name "$2" || return 1
+# Succeeds if $2 is the host name of a server of the instance that is monitored as $1, <namespace>.<instance>.
+is_server() {
+  is_hostname "$2" || return 1
   case "$2" in
   *".${1#*.}-headless.${1%%.*}.svc") return 0 ;;
   *) return 1 ;;
@@ -49,76 +50,77 @@ is_number() {
   *) return 0 ;;
   esac
 }
-is_monitored() { # one whose line `monitor` is good
+# Succeeds if $1 has a valid `sentinel monitor` line.
+is_monitored() {
   case " $monitored " in
   *" $1 "*) return 0 ;;
   *) return 1 ;;
   esac
 }
 
-# Of what is monitored: by its name only, and under a name that can be no pattern.
+# Collect the primaries that are monitored by host name, under a name without shell pattern characters.
 monitored=""
-if [ -f "$kept" ]; then
-  while read -r word what name host port quorum more; do
-    [ "$word $what" = "sentinel monitor" ] && [ -z "$more" ] || continue
+if [ -f "$state_file" ]; then
+  while read -r keyword option name host port quorum rest; do
+    [ "$keyword $option" = "sentinel monitor" ] && [ -z "$rest" ] || continue
     case "$name" in "" | *[!A-Za-z0-9._-]*) continue ;; esac
     if is_server "$name" "$host" && is_number "$port" && is_number "$quorum" && ! is_monitored "$name"; then
       monitored="$monitored $name"
     fi
-  done <"$kept"
+  done <"$state_file"
 fi
 
-# Each line of the last run that goes on to hold.
-kept_lines() {
-  [ -f "$kept" ] || return 0
+# Prints the saved lines that are still valid.
+saved_state() {
+  [ -f "$state_file" ] || return 0
   written=" "
-  while read -r word what name one two three more; do
-    [ "$word" = sentinel ] || continue
-    if [ "$what" = current-epoch ]; then
+  while read -r keyword option name arg1 arg2 arg3 rest; do
+    [ "$keyword" = sentinel ] || continue
+    if [ "$option" = current-epoch ]; then
       if is_number "$name"; then echo "sentinel current-epoch $name"; fi
       continue
     fi
     is_monitored "$name" || continue
-    case "$what" in
+    case "$option" in
     monitor)
       case "$written" in *" $name "*) continue ;; esac
-      if [ -z "$more" ] && is_server "$name" "$one" && is_number "$two" && is_number "$three"; then
+      if [ -z "$rest" ] && is_server "$name" "$arg1" && is_number "$arg2" && is_number "$arg3"; then
         written="$written$name "
-        echo "sentinel monitor $name $one $two $three"
+        echo "sentinel monitor $name $arg1 $arg2 $arg3"
         echo "sentinel auth-user $name _sentinel"
-        # Some shells' echo reads backslashes.
+        # Use printf, because some shells' echo interprets backslashes.
         printf 'sentinel auth-pass %s "%s"\n' "$name" "$quoted"
       fi
       ;;
     down-after-milliseconds | failover-timeout | parallel-syncs | config-epoch | leader-epoch)
-      if is_number "$one" && [ -z "$two" ]; then echo "sentinel $what $name $one"; fi
+      if is_number "$arg1" && [ -z "$arg2" ]; then echo "sentinel $option $name $arg1"; fi
       ;;
     known-replica | known-slave)
-      # A stranger would be sent the password by which Sentinels sign in.
-      if is_server "$name" "$one" && is_number "$two" && [ -z "$three" ]; then echo "sentinel known-replica $name $one $two"; fi
+      # A foreign host would receive the Sentinels' password.
+      if is_server "$name" "$arg1" && is_number "$arg2" && [ -z "$arg3" ]; then echo "sentinel known-replica $name $arg1 $arg2"; fi
       ;;
     known-sentinel)
-      # Those of this set alone, and not ourselves.
-      case "$three" in "$id" | *[!0-9a-f]*) continue ;; esac
-      case "$one" in
+      # Keep only the other Sentinels of this set.
+      case "$arg3" in "$id" | *[!0-9a-f]*) continue ;; esac
+      case "$arg1" in
       "$POD_HOST") ;;
-      *"$domain") if is_number "$two" && [ ${#three} -eq 40 ] && [ -z "$more" ]; then echo "sentinel known-sentinel $name $one $two $three"; fi ;;
+      *"$domain") if is_number "$arg2" && [ ${#arg3} -eq 40 ] && [ -z "$rest" ]; then echo "sentinel known-sentinel $name $arg1 $arg2 $arg3"; fi ;;
       esac
       ;;
     esac
-  done <"$kept"
+  done <"$state_file"
 }
 
 {
   cat "$config/sentinel.conf"
   sed -e "s/#CLIENTS/#$(hash_of password)/" -e "s/#OPERATOR/#$(hash_of operator)/" "$config/sentinel-users.conf"
-  echo "dir ${kept%/*}"
+  echo "dir ${state_file%/*}"
   echo "sentinel myid $id"
   echo "sentinel announce-ip $POD_HOST"
   echo "sentinel sentinel-user _sentinel"
   printf 'sentinel sentinel-pass "%s"\n' "$quoted"
-  kept_lines
-} >"$kept.new"
-mv -f "$kept.new" "$kept"
+  saved_state
+} >"$state_file.new"
+mv -f "$state_file.new" "$state_file"
 
-exec "${VALKEY_SERVER:-valkey-server}" "$kept" --sentinel
+exec "${VALKEY_SERVER:-valkey-server}" "$state_file" --sentinel

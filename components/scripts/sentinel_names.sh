@@ -1,89 +1,91 @@
 #!/bin/sh
-# Keeps the names that the Sentinel of this Pod needs in its /etc/hosts. POSIX shell; needs getent, which every image of
-# the server has.
+# Resolves the host names that this Pod's Sentinel uses, and writes them to its /etc/hosts. POSIX sh; requires getent,
+# which every Valkey image has.
 #
-# A Sentinel waits for DNS in whatever it does, and who stood still for two seconds does nothing for the next thirty. When
-# a node with the primary is lost, and with it one of the Pods that answer for DNS, no Sentinel would ever fail over.
+# A Sentinel blocks on DNS lookups, and a stall of 2 s puts it in TILT mode for 30 s. If a Kubernetes node failed with
+# both the primary and a DNS Pod on it, no Sentinel would fail over.
 #
-# With the argument "begin" it only sees to it that there is such a file, which the Sentinel's container needs to start.
+# With the argument `init`, the script only creates the file, which the Sentinel container needs in order to start.
 set -eu
 
-kept="${VALKEY_DATA:-/data}/sentinel.conf"
-names="${VALKEY_NAMES:-/run/names}"
-every_s="${VALKEY_NAMES_EVERY_S:-2}"
+state_file="${VALKEY_DATA:-/data}/sentinel.conf"
+cache_dir="${VALKEY_NAMES:-/run/names}"
+interval_s="${VALKEY_NAMES_EVERY_S:-2}"
 
-[ -s "$names/hosts" ] || cat /etc/hosts >"$names/hosts"
-[ "${1:-}" != begin ] || exit 0
-# The first process of a container is only ended by what it asks for.
+[ -s "$cache_dir/hosts" ] || cat /etc/hosts >"$cache_dir/hosts"
+[ "${1:-}" != init ] || exit 0
+# PID 1 ignores signals that it does not trap.
 trap 'exit 0' TERM
 
-# What a Pod's names end in, so that DNS is asked once for each and not for all that the resolver would try.
-ending=""
-while read -r word more; do
-  [ "$word" = search ] || continue
-  for domain in $more; do
-    case "$domain" in svc.*) ending=".${domain#svc.}." ;; esac
+# Find the cluster domain, so that each lookup is one fully qualified query instead of one per search domain.
+dns_suffix=""
+while read -r keyword rest; do
+  [ "$keyword" = search ] || continue
+  for domain in $rest; do
+    case "$domain" in svc.*) dns_suffix=".${domain#svc.}." ;; esac
   done
 done <"${VALKEY_RESOLV_CONF:-/etc/resolv.conf}"
 
-file_of() { # its lines, each with its end
+# Sets $text to the content of file $1, with a final newline.
+read_file() {
   text=""
   while IFS= read -r line || [ -n "$line" ]; do text="$text$line$newline"; done <"$1"
 }
 
-note() { # a name that is needed, once
-  case " $all " in *" $1 "*) ;; *) all="$all $1" ;; esac
+# Adds $1 to $hosts unless it is already listed.
+add_host() {
+  case " $hosts " in *" $1 "*) ;; *) hosts="$hosts $1" ;; esac
 }
 
 newline="
 "
-file_of "$names/hosts"
+read_file "$cache_dir/hosts"
 written=$text
 
-# All but the questions to DNS is done by this shell itself: a process more for each line, every two seconds beside every
-# Sentinel, is what a node would notice.
+# The loop forks only for getent and sleep. It runs every 2 s in every Sentinel Pod, so a process per line would be
+# costly.
 while :; do
-  # Whom the Sentinel monitors or has met, and itself.
-  all="$POD_HOST"
-  if [ -f "$kept" ]; then
-    while read -r word what _ host _; do
-      case "$word $what" in
+  # Collect this Pod's host name and those of the known primaries, replicas and Sentinels.
+  hosts="$POD_HOST"
+  if [ -f "$state_file" ]; then
+    while read -r keyword option _ host _; do
+      case "$keyword $option" in
       "sentinel monitor" | "sentinel known-replica" | "sentinel known-slave" | "sentinel known-sentinel")
         case "$host" in
         *[!A-Za-z0-9.-]* | -* | .*) ;;
-        *.svc) note "$host" ;;
+        *.svc) add_host "$host" ;;
         esac
         ;;
       esac
-    done <"$kept"
+    done <"$state_file"
   fi
 
-  for name in $all; do getent hosts "$name$ending" >"$names/$name.new" 2>/dev/null & done
+  for name in $hosts; do getent hosts "$name$dns_suffix" >"$cache_dir/$name.new" 2>/dev/null & done
   wait
 
-  # What was found before stays where DNS says nothing. An address that two are said to have is the former one of either:
-  # a vote must not count for another.
-  lines="" seen="" twice=""
-  for name in $all; do
-    { read -r address _ <"$names/$name.new"; } 2>/dev/null || address=""
+  # Keep the last known address if a lookup fails. Omit an address that two names share: one entry is stale, and a vote
+  # must not be attributed to the wrong Sentinel.
+  lines="" seen="" duplicates=""
+  for name in $hosts; do
+    { read -r address _ <"$cache_dir/$name.new"; } 2>/dev/null || address=""
     case "$address" in
-    "") { read -r address <"$names/$name"; } 2>/dev/null || continue ;;
-    *) echo "$address" >"$names/$name" ;;
+    "") { read -r address <"$cache_dir/$name"; } 2>/dev/null || continue ;;
+    *) echo "$address" >"$cache_dir/$name" ;;
     esac
-    case "$seen " in *" $address "*) twice="$twice $address" ;; esac
+    case "$seen " in *" $address "*) duplicates="$duplicates $address" ;; esac
     seen="$seen $address" lines="$lines$address $name$newline"
   done
-  file_of /etc/hosts
+  read_file /etc/hosts
   while read -r address name; do
-    case "$twice " in *" $address "*) ;; *) text="$text${address:+$address $name$newline}" ;; esac
+    case "$duplicates " in *" $address "*) ;; *) text="$text${address:+$address $name$newline}" ;; esac
   done <<END
 $lines
 END
-  # In place, since the other container has this very file.
+  # Write in place, because the Sentinel container mounts this inode.
   if [ "$text" != "$written" ]; then
-    printf '%s' "$text" >"$names/hosts"
+    printf '%s' "$text" >"$cache_dir/hosts"
     written=$text
   fi
-  sleep "$every_s" &
+  sleep "$interval_s" &
   wait "$!"
 done

@@ -1,15 +1,16 @@
 #!/bin/sh
-# Tells the kubelet whether the Sentinel of this Pod answers. Exit code 0 means yes; what it prints shows in the Pod's
-# events. It doesn't sign in: that one is asked to is an answer, too, and so is that there is no room for more clients.
+# Startup, readiness and liveness probe of this Pod's Sentinel. On failure, the output appears in the Pod's Events. The
+# probe does not authenticate: a NOAUTH or `maxclients` error also proves that the Sentinel responds.
 set -eu
 
-# Whoever answers here is the Sentinel, also with a certificate that has run out; nothing secret is sent.
+# Skip verification, so that an expired certificate does not fail the probe. The connection is local and carries no
+# secret.
 tls="${VALKEY_TLS:+--tls --insecure}"
-answer=$(echo PING | "${VALKEY_CLI:-valkey-cli}" -p "${VALKEY_PORT:-26379}" $tls 2>&1 | tr -d '\r') || true
-case "$answer" in
+reply=$(echo PING | "${VALKEY_CLI:-valkey-cli}" -p "${VALKEY_PORT:-26379}" $tls 2>&1 | tr -d '\r') || true
+case "$reply" in
 *PONG* | *NOAUTH* | *NOPERM* | *"max number of clients"*) exit 0 ;;
 *)
-  echo "no answer: $answer"
+  echo "PING failed: $reply"
   exit 1
   ;;
 esac

@@ -1,66 +1,68 @@
 #!/bin/sh
-# Starts the Sentinel of this Pod by sentinel.sh, and anew once its certificate was renewed: it can't load another one,
-# unlike a server. POSIX shell; needs what sentinel.sh needs, and timeout.
+# Runs sentinel.sh, and restarts the Sentinel when its certificate is renewed, because a Sentinel cannot reload it.
+# POSIX sh; requires the tools of sentinel.sh and `timeout`.
 #
-# It then makes all its connections anew, and who doesn't prove itself to the renewed files looks down to it. So it waits
-# until everybody whom it monitors does. And no two Sentinels at a time: each has its own part of every 50 seconds.
+# A restarted Sentinel reconnects, and would mark a primary as down if the new files cannot verify it. The restart
+# therefore waits until they verify every monitored primary. To stagger the restarts, each Sentinel uses its own 10 s
+# slot of a 50 s cycle.
 set -eu
 
-here="${0%/*}"
+script_dir="${0%/*}"
 tls="$VALKEY_TLS"
-kept="${VALKEY_DATA:-/data}/sentinel.conf"
-turn_s="${VALKEY_TURN_S:-10}"
+state_file="${VALKEY_DATA:-/data}/sentinel.conf"
+slot_s="${VALKEY_TURN_S:-10}"
 
-files() {
+tls_hash() {
   cat "$tls/ca.crt" "$tls/tls.crt" "$tls/tls.key" 2>/dev/null | sha256sum
 }
 
-answers() { # whether somebody does, to the files that are there now
-  answer=$(echo PING | timeout 3 "${VALKEY_CLI:-valkey-cli}" --tls --cacert "$tls/ca.crt" --cert "$tls/tls.crt" \
+# Succeeds if a server replies to PING over TLS with the current files.
+responds() {
+  reply=$(echo PING | timeout 3 "${VALKEY_CLI:-valkey-cli}" --tls --cacert "$tls/ca.crt" --cert "$tls/tls.crt" \
     --key "$tls/tls.key" "$@" 2>&1) || :
-  case "$answer" in
+  case "$reply" in
   *PONG* | *NOAUTH* | *NOPERM*) return 0 ;;
   *) return 1 ;;
   esac
 }
 
-would_do() {
-  # A pair that doesn't fit gets nowhere, and with it the Sentinel wouldn't start.
-  answers --insecure -p "${VALKEY_PORT:-26379}" || return 1
-  while read -r word what _ host port _; do
-    if [ "$word $what" != "sentinel monitor" ]; then continue; fi
-    # Who doesn't answer at all is down for the Sentinel already.
-    if answers --insecure -h "$host" -p "$port"; then answers -h "$host" -p "$port" || return 1; fi
-  done <"$kept"
+can_restart() {
+  # This fails if the certificate and key do not match, in which case the Sentinel would not start.
+  responds --insecure -p "${VALKEY_PORT:-26379}" || return 1
+  while read -r keyword option _ host port _; do
+    if [ "$keyword $option" != "sentinel monitor" ]; then continue; fi
+    # An unreachable primary is already marked as down, so it does not delay the restart.
+    if responds --insecure -h "$host" -p "$port"; then responds -h "$host" -p "$port" || return 1; fi
+  done <"$state_file"
 }
 
-has_its_turn() {
+in_restart_slot() {
   now=$(date +%s)
-  [ $((now / turn_s % 5)) -eq $((${POD_NAME##*-} % 5)) ]
+  [ $((now / slot_s % 5)) -eq $((${POD_NAME##*-} % 5)) ]
 }
 
-server="" ending=""
-trap 'ending=yes; [ -z "$server" ] || kill -TERM "$server" 2>/dev/null || :' TERM INT
+server="" terminating=""
+trap 'terminating=yes; [ -z "$server" ] || kill -TERM "$server" 2>/dev/null || :' TERM INT
 while :; do
-  had=$(files) renewed=""
-  sh "${VALKEY_START:-$here/sentinel.sh}" &
+  loaded_hash=$(tls_hash) renewed=""
+  sh "${VALKEY_START:-$script_dir/sentinel.sh}" &
   server=$!
-  # Asked to end just before there was anybody to pass that on to.
-  if [ -n "$ending" ]; then kill -TERM "$server" 2>/dev/null || :; fi
-  while [ -z "$ending$renewed" ] && kill -0 "$server" 2>/dev/null; do
+  # Forward a signal that arrived before the Sentinel was started.
+  if [ -n "$terminating" ]; then kill -TERM "$server" 2>/dev/null || :; fi
+  while [ -z "$terminating$renewed" ] && kill -0 "$server" 2>/dev/null; do
     sleep "${VALKEY_LOOK_S:-2}" &
     wait "$!" || :
-    if [ -z "$ending" ] && [ "$(files)" != "$had" ] && has_its_turn && would_do; then
-      echo "sentinel_tls.sh: the certificate was renewed, and the Sentinel starts anew with it"
+    if [ -z "$terminating" ] && [ "$(tls_hash)" != "$loaded_hash" ] && in_restart_slot && can_restart; then
+      echo "sentinel_tls.sh: restarting the Sentinel: the certificate was renewed"
       renewed=yes
       kill -TERM "$server" 2>/dev/null || :
     fi
   done
-  # A signal that is forwarded ends the wait, and not the Sentinel at once.
+  # A trapped signal interrupts `wait`, so repeat it until the process has exited.
   while :; do
-    became=0
-    wait "$server" || became=$?
+    exit_code=0
+    wait "$server" || exit_code=$?
     kill -0 "$server" 2>/dev/null || break
   done
-  if [ -n "$ending" ] || [ -z "$renewed" ]; then exit "$became"; fi
+  if [ -n "$terminating" ] || [ -z "$renewed" ]; then exit "$exit_code"; fi
 done

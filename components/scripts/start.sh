@@ -1,52 +1,53 @@
 #!/bin/sh
-# Starts the server of this Pod, once the agent beside it permits that. POSIX shell; needs od, tr, mv and mkdir, which
-# every image of the server has.
+# Starts this Pod's server after the agent's startup gate permits it. POSIX sh; requires od, tr, mv and mkdir, which
+# every Valkey image has.
 #
-# The agent decides, and writes the files that the server starts with; here is only asked and waited. Both sides may end
-# and come back at any moment: what counts is in the files `request` and `permit`, the pipes only wake the other side.
+# The agent makes the decision and writes the configuration. This script writes a random token to `request`, and waits
+# until `permit` contains that token, optionally followed by an error. The FIFOs `wake` and `go` only notify the other
+# side. All state is in the two files, so either side can restart at any time.
 set -eu
 umask 077
 
 run="${VALKEY_RUN:-/run/valkey}"
-door="$run/start"
+ipc_dir="$run/start"
 
-# A container that waits is asked to end like any other.
+# PID 1 ignores signals that it does not trap.
 trap 'exit 143' TERM INT
 
-# The agent starts first, and makes both.
-until [ -p "$door/wake" ] && [ -p "$door/go" ]; do sleep 0.1; done
-# Open for reading and writing: so that neither opening nor writing waits for the other side.
-exec 3<>"$door/wake" 4<>"$door/go"
+# The agent starts first and creates both FIFOs.
+until [ -p "$ipc_dir/wake" ] && [ -p "$ipc_dir/go" ]; do sleep 0.1; done
+# Open them for reading and writing, so that neither opening nor writing blocks on the agent.
+exec 3<>"$ipc_dir/wake" 4<>"$ipc_dir/go"
 
 token=$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')
-printf '%s\n' "$token" >"$door/request.new"
-mv -f "$door/request.new" "$door/request"
+printf '%s\n' "$token" >"$ipc_dir/request.new"
+mv -f "$ipc_dir/request.new" "$ipc_dir/request"
 echo >&3
 
-answered="" why=""
-until [ "$answered" = "$token" ]; do
-  { read -r answered why <"$door/permit"; } 2>/dev/null || answered=""
-  [ "$answered" = "$token" ] || read -r _ <&4
+reply_token="" error=""
+until [ "$reply_token" = "$token" ]; do
+  { read -r reply_token error <"$ipc_dir/permit"; } 2>/dev/null || reply_token=""
+  [ "$reply_token" = "$token" ] || read -r _ <&4
 done
-if [ -n "$why" ]; then
-  echo "start.sh: $why" >&2
+if [ -n "$error" ]; then
+  echo "start.sh: $error" >&2
   exit 1
 fi
 
 data="${VALKEY_DATA:-/data}"
 
-# What a former member left on the disk goes where no server looks. The node table goes last: as long as it is there, the
-# agent finds again what it says.
+# Move a former member's files to a directory that the server does not read. nodes.conf goes last: if this is
+# interrupted, the agent reads it again and repeats its decision.
 if [ -f "$run/set-aside" ]; then
-  read -r folder <"$run/set-aside"
-  mkdir -p "$data/$folder"
-  for left in appendonlydir dump.rdb nodes.conf; do
-    if [ -e "$data/$left" ]; then mv -f "$data/$left" "$data/$folder/"; fi
+  read -r backup_dir <"$run/set-aside"
+  mkdir -p "$data/$backup_dir"
+  for file in appendonlydir dump.rdb nodes.conf; do
+    if [ -e "$data/$file" ]; then mv -f "$data/$file" "$data/$backup_dir/"; fi
   done
 fi
 
-# A member whose slots others own by now starts with a node table that doesn't claim them. In two steps, since it comes
-# from another file system.
+# Install a nodes.conf without the slots that other nodes now own. It comes from another file system, so it takes a
+# second move to replace the file atomically.
 if [ -f "$run/nodes.conf" ]; then
   mv -f "$run/nodes.conf" "$data/nodes.conf.new"
   mv -f "$data/nodes.conf.new" "$data/nodes.conf"

@@ -1,66 +1,67 @@
 #!/bin/sh
-# Starts the server of this Pod by start.sh, and ends it when it may not take writes any more: where the agents fail over
-# by themselves, a primary whose agent is frozen or gone must not go on beside the next one. POSIX shell; needs what
-# start.sh needs, and a sleep that takes fractions.
+# Runs start.sh, and kills the server when its permission to accept writes expires. With Lease failover, this fences a
+# primary whose agent is frozen or has crashed, before a replica is promoted. POSIX sh; requires the tools of start.sh
+# and a `sleep` that accepts fractions.
 #
-# The agent writes `writable-until`, by replacing the file: `primary` and a time in hundredths of a second as
-# /proc/uptime counts it, which both containers read from one kernel; `alone` for a primary that nobody may take over
-# from; `replica` for a server that takes no writes. Nothing else that stands there, and no file at all, is a reason to
-# go on.
+# The agent atomically replaces the file `writable-until` with one of:
+#   primary DEADLINE   writable until DEADLINE, in hundredths of a second of /proc/uptime, which both containers share
+#   alone              a primary that no replica can replace
+#   replica            a server that accepts no writes
+# Any other content, or a missing file, also kills the server.
 set -eu
 
-here="${0%/*}"
-start="${VALKEY_START:-$here/start.sh}"
+script_dir="${0%/*}"
+start="${VALKEY_START:-$script_dir/start.sh}"
 if [ -z "${VALKEY_AUTOMATIC_FAILOVER:-}" ]; then
   exec sh "$start"
 fi
 file="${VALKEY_RUN:-/run/valkey}/writable-until"
 
-# What stands there now is of a server that has ended: before this one is let start, the agent writes something else.
-former=""
-{ read -r former <"$file"; } 2>/dev/null || former=""
+# The current content belongs to the previous server process. The agent replaces it before it permits this start.
+stale_line=""
+{ read -r stale_line <"$file"; } 2>/dev/null || stale_line=""
 
-# It becomes the server: the process stays the same.
+# start.sh ends with `exec`, so this is also the PID of the server.
 sh "$start" &
 server=$!
 trap 'kill -TERM "$server" 2>/dev/null || :' TERM INT
 
-watch() {
+enforce_deadline() {
   while kill -0 "$server" 2>/dev/null; do
     line=""
     { read -r line <"$file"; } 2>/dev/null || line=""
-    role="${line%% *}" until="${line#* }" pause=100
-    case "$until" in "" | *[!0-9]*) if [ "$role" = primary ]; then role=unknown; fi ;; esac
-    if [ "$line" = "$former" ]; then
+    role="${line%% *}" deadline="${line#* }" sleep_cs=100
+    case "$deadline" in "" | *[!0-9]*) if [ "$role" = primary ]; then role=unknown; fi ;; esac
+    if [ "$line" = "$stale_line" ]; then
       :
     elif [ "$role" = primary ]; then
-      former="-"
+      stale_line="-"
       read -r now _ </proc/uptime
-      left=$((until - ${now%.*}${now#*.}))
-      if [ "$left" -le 0 ]; then
-        echo "watchdog.sh: the time in which this server may take writes is over; it is ended" >&2
+      remaining_cs=$((deadline - ${now%.*}${now#*.}))
+      if [ "$remaining_cs" -le 0 ]; then
+        echo "watchdog.sh: killing the server: its write deadline expired because the agent did not extend it" >&2
         kill -KILL "$server" 2>/dev/null || :
         return
       fi
-      if [ "$left" -lt "$pause" ]; then pause=$left; fi
+      if [ "$remaining_cs" -lt "$sleep_cs" ]; then sleep_cs=$remaining_cs; fi
     elif [ "$role" = replica ] || [ "$role" = alone ]; then
-      former="-"
+      stale_line="-"
     else
-      echo "watchdog.sh: nothing says how long this server may take writes; it is ended" >&2
+      echo "watchdog.sh: killing the server: the write deadline in $file is missing or invalid" >&2
       kill -KILL "$server" 2>/dev/null || :
       return
     fi
-    sleep "$((pause / 100)).$((pause / 10 % 10))$((pause % 10))"
+    sleep "$((sleep_cs / 100)).$((sleep_cs / 10 % 10))$((sleep_cs % 10))"
   done
 }
 
-# Not a child of the shell that waits: only the server's end ends that.
-watch &
+# Run in the background, so that only the server's exit ends the `wait` below.
+enforce_deadline &
 
-# A signal that is forwarded ends the wait, and not the server at once.
+# A trapped signal interrupts `wait`, so repeat it until the process has exited.
 while :; do
-  became=0
-  wait "$server" || became=$?
+  exit_code=0
+  wait "$server" || exit_code=$?
   kill -0 "$server" 2>/dev/null || break
 done
-exit "$became"
+exit "$exit_code"

@@ -25,28 +25,28 @@ from pydantic.fields import FieldInfo  # noqa: E402
 from pydantic_core import PydanticUndefined  # noqa: E402
 
 from components.args.cluster import ClusterArgs, Migration, Rollout, Takeover  # noqa: E402
-from components.args.defaults import INSTANCES  # noqa: E402
+from components.args.defaults import INSTANCE_MODELS  # noqa: E402
 from components.args.instance import (  # noqa: E402
     Agent,
     Amounts,
     Auth,
     InstanceSettings,
+    Location,
     Persistence,
-    Placed,
     Resources,
     SecretKey,
 )
 from components.args.replication import AutomaticFailover, Handover, ReplicaArgs  # noqa: E402
-from components.args.scheduling import Placement, Toleration  # noqa: E402
+from components.args.scheduling import Scheduling, Toleration  # noqa: E402
 from components.args.sentinel import Sentinel, SentinelReference  # noqa: E402
 from components.config.render import NODE_TIMEOUT_MS, base_file, live_file  # noqa: E402
 from components.config.validate import (  # noqa: E402
-    SHARE_IN_MEMORY,
-    SHARE_PERSISTENT,
-    WIRE_WORDS,
-    owned_by_datasets,
-    owned_reason,
-    owned_table,
+    LEGACY_NAMES,
+    MAXMEMORY_PERCENT_IN_MEMORY,
+    MAXMEMORY_PERCENT_PERSISTENT,
+    reserved_directives,
+    reserved_for_replication,
+    reserved_reason,
 )
 from components.config.versions import RELEASES, SETTINGS, START_ONLY, image_of  # noqa: E402
 from components.manifests.tls import Tls  # noqa: E402
@@ -75,23 +75,23 @@ def keys(model: type[BaseModel]) -> Iterator[str]:
 
 def common() -> Iterator[str]:
     """Return the table of the keys that all topologies share."""
-    cluster = INSTANCES["cluster"].model_fields
+    cluster = INSTANCE_MODELS["cluster"].model_fields
     # Each topology's model accepts only its own name, but the table lists all of them.
     which = copy(cluster["architecture"])
-    which.annotation = typing.cast("type[Any]", typing.Literal[tuple(INSTANCES)])
+    which.annotation = typing.cast("type[Any]", typing.Literal[tuple(INSTANCE_MODELS)])
     names = [*InstanceSettings.model_fields, "protect"]
     return _keys_of([("architecture", which), *_placement_last((name, cluster[name]) for name in names)])
 
 
 def _placement_last(fields: Iterable[tuple[str, FieldInfo]]) -> list[tuple[str, FieldInfo]]:
     """Sort the scheduling keys after all others."""
-    return sorted(fields, key=lambda item: item[0] in Placement.model_fields)
+    return sorted(fields, key=lambda item: item[0] in Scheduling.model_fields)
 
 
 def own_keys(architecture: str) -> Iterator[str]:
     """Return the table of the keys that are specific to one topology."""
     known = {"architecture", *InstanceSettings.model_fields, "protect"}
-    fields = INSTANCES[architecture].model_fields.items()
+    fields = INSTANCE_MODELS[architecture].model_fields.items()
     # List the size keys first.
     first = sorted(fields, key=lambda item: item[0] not in ("shards", "replicas"))
     return _keys_of((name, field) for name, field in first if name not in known)
@@ -104,7 +104,7 @@ def _keys_of(fields: Iterable[tuple[str, FieldInfo]]) -> Iterator[str]:
 
 def arguments() -> Iterator[str]:
     """Return the table of the component arguments that are not instance keys."""
-    rows = [(f"`{name}`", default_of(field), str(field.description)) for name, field in Placed.model_fields.items()]
+    rows = [(f"`{name}`", default_of(field), str(field.description)) for name, field in Location.model_fields.items()]
     return table([("Argument", "Default", "Description"), *rows])
 
 
@@ -145,7 +145,7 @@ def _word(value: object) -> str:
 def defaults() -> Iterator[str]:
     """Return the table of the settings whose default differs from the server's."""
     lowest, highest = NODE_TIMEOUT_RANGE
-    share = f"{SHARE_IN_MEMORY}% of the memory limit, or {SHARE_PERSISTENT}% with `persistence`"
+    share = f"{MAXMEMORY_PERCENT_IN_MEMORY}% of the memory limit, or {MAXMEMORY_PERCENT_PERSISTENT}% with `persistence`"
     return table(
         [
             ("Setting", "Default", "Reason"),
@@ -191,18 +191,18 @@ def defaults() -> Iterator[str]:
 
 def owned() -> Iterator[str]:
     """Return the table of the settings that a stack config may not set."""
-    return table([("Setting", "Reason"), *((f"`{pattern}`", why) for pattern, why in owned_table())])
+    return table([("Setting", "Reason"), *((f"`{pattern}`", why) for pattern, why in reserved_directives())])
 
 
 def owned_without_cluster() -> Iterator[str]:
     """Return the table of the settings that are additionally reserved in the `replica` and `failover` topologies."""
-    return table([("Setting", "Reason"), *((f"`{pattern}`", why) for pattern, why in owned_by_datasets())])
+    return table([("Setting", "Reason"), *((f"`{pattern}`", why) for pattern, why in reserved_for_replication())])
 
 
 def needs_start() -> Iterator[str]:
     """Return the table of the settings that require a restart, with the minor versions in which they do."""
     names = sorted(frozenset[str]().union(*START_ONLY.values()))
-    offered = [name for name in names if not owned_reason(name) and "_" not in name and name not in WIRE_WORDS]
+    offered = [name for name in names if not reserved_reason(name) and "_" not in name and name not in LEGACY_NAMES]
     lines = {name: [line for line in sorted(START_ONLY) if name in START_ONLY[line]] for name in offered}
     return table([("Setting", "Versions"), *((f"`{name}`", ", ".join(found)) for name, found in lines.items())])
 

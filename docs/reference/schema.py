@@ -37,10 +37,10 @@ from schema_hints import (  # noqa: E402
 )
 from setting_meanings import MEANINGS, SETTING_EXAMPLES  # noqa: E402
 
-from components.args.defaults import INSTANCES, OF_ONE_INSTANCE, AnyInstance, keys_of  # noqa: E402
-from components.args.scheduling import Placement  # noqa: E402
-from components.config.render import CLUSTER_DEFAULTS, MOVING_DEFAULTS  # noqa: E402
-from components.config.validate import owned_reason  # noqa: E402
+from components.args.defaults import INSTANCE_MODELS, NOT_IN_DEFAULTS, AnyInstance, keys_of  # noqa: E402
+from components.args.scheduling import Scheduling  # noqa: E402
+from components.config.render import CLUSTER_DEFAULTS, SLOT_MIGRATION_DEFAULTS  # noqa: E402
+from components.config.validate import reserved_reason  # noqa: E402
 from components.config.versions import DEFAULTS, SETTINGS, START_ONLY  # noqa: E402
 from settings import Kubernetes, StackConfig  # noqa: E402
 
@@ -53,7 +53,7 @@ _SOMETHING: Schema = {"$ref": "#/$defs/Something"}
 #: Models whose fields cannot inherit from `valkey:defaults`, so `null` has no default to remove.
 _WITHOUT_DEFAULTS = ("Kubernetes", "Handover", "Toleration")
 #: Settings whose default in this project differs from the server's.
-_OURS = {"save": "", **CLUSTER_DEFAULTS, **MOVING_DEFAULTS}
+_OURS = {"save": "", **CLUSTER_DEFAULTS, **SLOT_MIGRATION_DEFAULTS}
 _PRIMITIVES: Mapping[Any, Schema] = {
     str: {"type": "string"},
     int: {"type": "integer"},
@@ -71,7 +71,7 @@ def schema() -> Schema:
     # The defaults accept the shareable keys of an instance, and require none.
     defaults = {
         **instance,
-        "properties": {k: v for k, v in instance["properties"].items() if k not in OF_ONE_INSTANCE},
+        "properties": {k: v for k, v in instance["properties"].items() if k not in NOT_IN_DEFAULTS},
     }
     nothing_taken_away: Schema = {"$ref": "#/$defs/NothingTakenAway"}
     defaults["allOf"] = [nothing_taken_away]
@@ -115,7 +115,7 @@ def schema() -> Schema:
                                     nothing_taken_away,
                                     *LONE_INSTANCE_RULES,
                                     {"if": {"not": {"required": ["architecture"]}}, "then": _without_others("cluster")},
-                                    *map(_needed, INSTANCES.values()),
+                                    *map(_needed, INSTANCE_MODELS.values()),
                                 ]
                             }
                         }
@@ -138,7 +138,7 @@ def schema() -> Schema:
             "Something": {"type": ["boolean", "number", "string", "object", "array"]},
             "NothingTakenAway": {
                 "properties": {
-                    key: rule for one in INSTANCES.values() for key, rule in _not_null(one)["properties"].items()
+                    key: rule for one in INSTANCE_MODELS.values() for key, rule in _not_null(one)["properties"].items()
                 }
             },
         },
@@ -153,7 +153,7 @@ def _model(model: type[BaseModel], models: dict[str, type[BaseModel]]) -> Schema
     """Return the schema of `model`, and add its nested models to `models` by name."""
     fields = model.model_fields
     # List `architecture` first and the scheduling keys last.
-    order = sorted(fields, key=lambda name: (name != "architecture", name in Placement.model_fields))
+    order = sorted(fields, key=lambda name: (name != "architecture", name in Scheduling.model_fields))
     return {
         "type": "object",
         "properties": {
@@ -169,7 +169,7 @@ def _model(model: type[BaseModel], models: dict[str, type[BaseModel]]) -> Schema
 
 def _instance(models: dict[str, type[BaseModel]]) -> Schema:
     """Return the schema of an instance with the keys of all topologies. Separate rules restrict them per topology."""
-    made = [_model(one, models) for one in INSTANCES.values()]
+    made = [_model(one, models) for one in INSTANCE_MODELS.values()]
     together: Schema = {}
     for one in made:
         together = {**one["properties"], **together}
@@ -180,7 +180,7 @@ def _instance(models: dict[str, type[BaseModel]]) -> Schema:
 
 def _only_of_an_architecture() -> Iterator[Schema]:
     """Yield one rule per topology that rejects the keys and settings of the other topologies."""
-    for architecture in INSTANCES:
+    for architecture in INSTANCE_MODELS:
         # `architecture: null` removes the default from `valkey:defaults`, which selects a cluster.
         values = [architecture, None] if architecture == "cluster" else [architecture]
         of_it = {"properties": {"architecture": {"enum": values}}, "required": ["architecture"]}
@@ -188,12 +188,12 @@ def _only_of_an_architecture() -> Iterator[Schema]:
 
 
 def _without_others(architecture: str) -> Schema:
-    taken, model = keys_of(architecture), INSTANCES[architecture]
-    others = {key: False for other in INSTANCES for key in keys_of(other) if key not in taken}
+    taken, model = keys_of(architecture), INSTANCE_MODELS[architecture]
+    others = {key: False for other in INSTANCE_MODELS for key in keys_of(other) if key not in taken}
     refused: Schema = dict(others)
     if not model.cluster_mode:
-        names = sorted({name for line in SETTINGS for name in SETTINGS[line] if not owned_reason(name)})
-        owned = [name for name in names if owned_reason(name, cluster=False)]
+        names = sorted({name for line in SETTINGS for name in SETTINGS[line] if not reserved_reason(name)})
+        owned = [name for name in names if reserved_reason(name, cluster=False)]
         refused["config"] = {"properties": dict.fromkeys(owned, False)}
     return {"properties": refused}
 
@@ -242,7 +242,7 @@ def _field(path: str, field: FieldInfo, models: dict[str, type[BaseModel]]) -> S
     if path == "Instance.config":
         return {"$ref": "#/$defs/ServerSettings"}
     made = SCHEMAS.get(path) or _type(field.annotation, models)
-    shared = path.partition(".")[0] not in _WITHOUT_DEFAULTS and field.alias not in OF_ONE_INSTANCE
+    shared = path.partition(".")[0] not in _WITHOUT_DEFAULTS and field.alias not in NOT_IN_DEFAULTS
     # `null` is valid if it is the field's default, or if it can remove a value from `valkey:defaults`.
     if shared or field.default is None:
         made = _or_null(made)
@@ -286,7 +286,7 @@ def server_settings() -> Schema:
     kinds: dict[str, list[str]] = {}
     for line in lines:
         for name, kind in SETTINGS[line].items():
-            if not owned_reason(name) and not _LEGACY_TERMS.search(name):
+            if not reserved_reason(name) and not _LEGACY_TERMS.search(name):
                 kinds.setdefault(name, []).append(kind)
     known = {name: _setting(name, kinds[name], lines) for name in sorted(kinds)}
     return {"type": "object", "properties": known, "additionalProperties": False}
@@ -296,7 +296,7 @@ def _only_in_newer_lines() -> Iterator[Schema]:
     """Yield one rule per minor version that rejects the settings that version lacks."""
     known = {name for line in SETTINGS for name in SETTINGS[line]}
     for line in SETTINGS:
-        missing = sorted(name for name in known - set(SETTINGS[line]) if not owned_reason(name))
+        missing = sorted(name for name in known - set(SETTINGS[line]) if not reserved_reason(name))
         if missing:
             release = {"type": "string", "pattern": rf"^{re.escape(line)}(\.|$)"}
             of_line = {"properties": {"version": release}, "required": ["version"]}

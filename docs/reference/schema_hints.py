@@ -13,7 +13,7 @@ from typing import Any
 
 from components.args.instance import NODE_TIMEOUT_MS
 from components.args.sentinel import SentinelSettings
-from components.config.versions import DEFAULT_LINE, RELEASES, image_of
+from components.config.versions import DEFAULT_VERSION, RELEASES, image_of
 from components.names import MAX_INSTANCE_NAME, MAX_SENTINEL_OWNER
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS
 
@@ -166,7 +166,7 @@ START_DEFAULTS: Mapping[str, str] = {
 #: `<model>.<field>` → a typical value.
 EXAMPLES: Mapping[str, Any] = {
     "StackConfig.kubernetes": {"context": "prod-cluster", "namespace": "valkey"},
-    "StackConfig.defaults": {"version": DEFAULT_LINE, "replicas": 2},
+    "StackConfig.defaults": {"version": DEFAULT_VERSION, "replicas": 2},
     "StackConfig.instances": {"sessions": {"shards": 3, "replicas": 1}},
     "Kubernetes.context": "prod-cluster",
     "Kubernetes.namespace": "valkey",
@@ -184,7 +184,7 @@ EXAMPLES: Mapping[str, Any] = {
     "AutomaticFailover.lease_duration_s": 15,
     "Instance.sentinel": {"replicas": 5, "downAfterMilliseconds": 2000},
     "Sentinel.replicas": 5,
-    "Sentinel.image": f"{image_of(DEFAULT_LINE)}@{DIGEST}",
+    "Sentinel.image": f"{image_of(DEFAULT_VERSION)}@{DIGEST}",
     "Sentinel.resources": {"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"memory": "64Mi"}},
     "SentinelResources.requests": {"cpu": "20m", "memory": "32Mi"},
     "SentinelResources.limits": {"memory": "64Mi"},
@@ -197,8 +197,8 @@ EXAMPLES: Mapping[str, Any] = {
     "Sentinel.reference": {"name": "shared"},
     "SentinelReference.name": "shared",
     "SentinelReference.replicas": 5,
-    "Instance.image": f"{image_of(DEFAULT_LINE)}@{DIGEST}",
-    "Instance.version": DEFAULT_LINE,
+    "Instance.image": f"{image_of(DEFAULT_VERSION)}@{DIGEST}",
+    "Instance.version": DEFAULT_VERSION,
     "Instance.shards": 6,
     "Instance.allow_few_shards": True,
     "Instance.replicas": 2,

@@ -99,7 +99,7 @@ def test_a_dead_agent_does_not_take_the_servers_time() -> None:
         scenes.formed(pods)
         pods.pods[ONE].kill_agent()
         started = time.monotonic()
-        assert hook(pods.pods[ONE]) == "handover.sh: the agent did not answer in time"
+        assert hook(pods.pods[ONE]) == "handover.sh: the agent did not respond in time"
         assert time.monotonic() - started < 6
 
 

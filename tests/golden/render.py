@@ -60,7 +60,7 @@ def _declare(settings: Settings) -> None:
         namespace=settings.namespace,
         owner=f"{pulumi.get_organization()}/{pulumi.get_project()}/{pulumi.get_stack()}",
         instances=sorted(settings.instances),
-        watched=settings.watched_from_elsewhere,
+        sentinel_owners=settings.external_sentinel_owners,
     )
     make_all(settings.instances, lambda _: pulumi.ResourceOptions(providers=[provider], depends_on=[namespace]))
 

@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from valkeyctl.dataplane.client import Dialer, Session
-from valkeyctl.dataplane.client import Session as Talk
 from valkeyctl.dataplane.errors import ErrorReply, ValkeyctlError
 from valkeyctl.dataplane.info import differing, directive, pairs_of
 from valkeyctl.dataplane.model import Endpoint, Member, one_line
@@ -72,87 +71,87 @@ class DryRun:
 class Outcome:
     """The result of a dry run. Both fields are "" if the server started.
 
-    `refusal` is the server's error message. `untried` is the reason why the dry run could not be performed.
+    `refusal` is the server's error message. `skip_reason` is the reason why the dry run could not be performed.
     """
 
     refusal: str = ""
-    untried: str = ""
+    skip_reason: str = ""
 
 
-def start_once(api: Api, trial: DryRun, tell: Callable[[str], None]) -> Outcome:
+def run_dry_run_job(api: Api, job: DryRun, progress: Callable[[str], None]) -> Outcome:
     """Start an empty, isolated server in a Job, return the outcome, and delete the Job.
 
-    A Kubernetes error is returned in `Outcome.untried` instead of raised. `tell` is called on every poll, and may raise
-    to abort the wait.
+    A Kubernetes error is returned in `Outcome.skip_reason` instead of raised. `progress` is called on every poll, and
+    may raise to abort the wait.
     """
-    name = f"{trial.instance}-trial-{secrets.token_hex(3)}"
-    jobs = path_of("batch/v1", "jobs", trial.namespace)
+    name = f"{job.instance}-trial-{secrets.token_hex(3)}"
+    jobs = path_of("batch/v1", "jobs", job.namespace)
     try:
-        api.create(jobs, _job(name, trial))
+        api.create(jobs, _job(name, job))
     except KubeError as error:
-        return Outcome(untried=error.problem)
+        return Outcome(skip_reason=error.problem)
     try:
-        return _wait(api, trial, name, tell)
+        return _wait(api, job, name, progress)
     except KubeError as error:
-        return Outcome(untried=error.problem)
+        return Outcome(skip_reason=error.problem)
     finally:
         with suppress(KubeError):  # The Job's TTL removes it otherwise.
             api.delete(f"{jobs}/{name}")
 
 
-def _wait(api: Api, trial: DryRun, name: str, tell: Callable[[str], None]) -> Outcome:
-    pods, query = path_of("v1", "pods", trial.namespace), {"labelSelector": f"batch.kubernetes.io/job-name={name}"}
-    deadline, reason = time.monotonic() + DRY_RUN_TIMEOUT_S, "no Pod was made for it"
+def _wait(api: Api, job: DryRun, name: str, progress: Callable[[str], None]) -> Outcome:
+    pods, query = path_of("v1", "pods", job.namespace), {"labelSelector": f"batch.kubernetes.io/job-name={name}"}
+    deadline, reason = time.monotonic() + DRY_RUN_TIMEOUT_S, "the dry-run Job created no Pod"
     while time.monotonic() < deadline:
-        tell(f"trying the settings on a server of {trial.image}")
+        progress(f"testing the config on a temporary server with image {job.image}")
         for pod in api.items(pods, query):
-            outcome = judge(pod)
+            outcome = outcome_of(pod)
             if outcome is not None:
                 return outcome
-            reason = "its Pod didn't start"
+            reason = "the dry-run Pod did not start"
         time.sleep(_POLL_S)
-    return Outcome(untried=f"{reason} within {DRY_RUN_TIMEOUT_S:.0f} s")
+    return Outcome(skip_reason=f"{reason} within {DRY_RUN_TIMEOUT_S:.0f} s")
 
 
-def judge(pod: Object) -> Outcome | None:
+def outcome_of(pod: Object) -> Outcome | None:
     """Return the outcome of a dry-run Pod, or None if it may still produce one. Pure."""
     for container in (pod.get("status") or {}).get("containerStatuses") or []:
         terminated = (container.get("state") or {}).get("terminated")
         if container.get("name") == "trial" and terminated:
             code, output = int(terminated.get("exitCode") or 0), last_words(str(terminated.get("message") or ""))
             if 0 < code < _FIRST_RUNTIME_EXIT_CODE:
-                return Outcome(refusal=output or f"it exited with {code}")
-            return Outcome(untried=f"no server ran: {output or terminated.get('reason')}" if code else "")
+                return Outcome(refusal=output or f"the server exited with code {code}")
+            return Outcome(skip_reason=f"the server did not run: {output or terminated.get('reason')}" if code else "")
     facts = facts_of(Member(0, 0), pod, None)
     if facts.stuck or facts.reason in NO_ROOM:
-        return Outcome(untried=one_line(f"{facts.reason}: {facts.message}"))
+        return Outcome(skip_reason=one_line(f"{facts.reason}: {facts.message}"))
     return None
 
 
-def _job(name: str, trial: DryRun) -> Object:
+def _job(name: str, job: DryRun) -> Object:
     # A different name label keeps the instance's Services, PodDisruptionBudget and NetworkPolicy from selecting it.
-    labels = {**instance_labels(trial.instance, "trial"), NAME_LABEL: "valkey-trial"}
+    labels = {**instance_labels(job.instance, "trial"), NAME_LABEL: "valkey-trial"}
     return {
         "apiVersion": "batch/v1",
         "kind": "Job",
-        "metadata": {"name": name, "labels": labels, "annotations": {OWNER_ANNOTATION: trial.owner}},
+        "metadata": {"name": name, "labels": labels, "annotations": {OWNER_ANNOTATION: job.owner}},
         "spec": {
             "backoffLimit": 0,
             "activeDeadlineSeconds": _JOB_TTL_S,
             "ttlSecondsAfterFinished": _JOB_TTL_S,
             "template": {
                 "metadata": {"labels": labels | NO_MESH_LABELS, "annotations": NO_MESH_ANNOTATIONS},
-                "spec": _pod(trial),
+                "spec": _pod(job),
             },
         },
     }
 
 
-def _pod(trial: DryRun) -> Object:
+def _pod(job: DryRun) -> Object:
     """Return a Pod spec that meets the `restricted` Pod Security Standard, with limits in case a quota needs them."""
     amounts = {"cpu": "250m", "memory": "128Mi"}
     return {
-        **trial.placement,
+        **job.placement,
         "restartPolicy": "Never",
         "automountServiceAccountToken": False,
         "enableServiceLinks": False,
@@ -167,10 +166,10 @@ def _pod(trial: DryRun) -> Object:
         "containers": [
             {
                 "name": "trial",
-                "image": trial.image,
+                "image": job.image,
                 "command": ["sh", "-c", _escape_dollars(_SCRIPT)],
                 "workingDir": "/trial",
-                "env": [{"name": "SETTINGS", "value": _escape_dollars(trial.text)}],
+                "env": [{"name": "SETTINGS", "value": _escape_dollars(job.text)}],
                 "resources": {"requests": amounts, "limits": amounts},
                 "securityContext": {
                     "allowPrivilegeEscalation": False,
@@ -198,7 +197,7 @@ def _escape_dollars(text: str) -> str:
 # running server. Restart-only directives are tested in a dry-run Job, as are live ones if no server is suitable.
 
 DRY_RUN_REPLY_TIMEOUT_S = 2.0
-MOST_ASKED = 4
+MAX_TEST_CANDIDATES = 4
 """Maximum number of members to query in search of a test server. Unreachable members are skipped."""
 _UNSAFE_TO_TEST = ("maxmemory", "appendonly", "save", "cluster-node-timeout", "min-replicas-to-write")
 """Directives with effects that outlast an immediate revert: evictions, a new file, a failed peer, rejected writes."""
@@ -209,7 +208,7 @@ class SettingRefused(ValkeyctlError):  # noqa: N818 - named after the event
 
 
 @dataclass(frozen=True)
-class Declared:
+class ConfigUnderTest:
     """The directives to test, and the settings needed to test them.
 
     Attributes:
@@ -231,7 +230,7 @@ class Declared:
     placement: Mapping[str, Any] = field(default_factory=dict[str, Any])
 
 
-def rehearse(place: Place, declared: Declared, *, live: bool, at_start: bool, engine: Engine) -> None:
+def dry_run(place: Place, desired: ConfigUnderTest, *, live: bool, at_start: bool, engine: Engine) -> None:
     """Test the desired directives, and raise SettingRefused with the server's message if it rejects one.
 
     If the dry-run Job cannot run, that is logged and the update continues.
@@ -240,57 +239,58 @@ def rehearse(place: Place, declared: Declared, *, live: bool, at_start: bool, en
         live: Whether the live directives have changed.
         at_start: Whether the restart-only directives or the image have changed.
     """
-    checked = live and _test_on_running_server(place, declared)
-    if declared.image and (at_start or (live and not checked)):
-        _test_in_job(place, declared, engine)
+    checked = live and _test_on_running_server(place, desired)
+    if desired.image and (at_start or (live and not checked)):
+        _test_in_job(place, desired, engine)
 
 
-def _test_on_running_server(place: Place, declared: Declared) -> bool:
+def _test_on_running_server(place: Place, desired: ConfigUnderTest) -> bool:
     """Test the live directives on a running server, and return whether a suitable server was found.
 
     The test reverts its changes immediately. If that fails, the server's agent reverts them within seconds.
     """
     api = api_of(place)
-    tester: Endpoint | None = None
+    test_server: Endpoint | None = None
     refusal: ErrorReply | None = None
     with suppress(ValkeyctlError):  # Later steps report unreachable servers.
-        credentials = read_credentials(api, place.namespace, declared.credentials, instance=place.instance)
-        endpoints = Directory(api, place.namespace, place.instance, declared.port)()
+        credentials = read_credentials(api, place.namespace, desired.credentials, instance=place.instance)
+        endpoints = Directory(api, place.namespace, place.instance, desired.port)()
         dialer = dialer_for(place.transport, api, place.namespace, credentials)
-        tester = _pick_test_server(dialer, list(endpoints.values()), declared.version)
-        if tester is not None:
-            refusal = _try_on(tester, dialer, declared.live)
+        test_server = _pick_test_server(dialer, list(endpoints.values()), desired.version)
+        if test_server is not None:
+            refusal = _try_on(test_server, dialer, desired.live)
     if refusal is not None:
-        raise _refused("a running server refuses", refusal.cause, refusal.where)
-    return tester is not None
+        raise _refused("a running server", refusal.cause, refusal.where)
+    return test_server is not None
 
 
-def _test_in_job(place: Place, declared: Declared, engine: Engine) -> None:
-    directives = {"cluster-enabled": "yes" if declared.cluster else "no", **declared.at_start, **declared.live}
+def _test_in_job(place: Place, desired: ConfigUnderTest, engine: Engine) -> None:
+    directives = {"cluster-enabled": "yes" if desired.cluster else "no", **desired.at_start, **desired.live}
     text = "".join(f"{directive(name, value)}\n" for name, value in directives.items())
 
-    trial = DryRun(place.namespace, place.instance, place.owner, declared.image, text, declared.placement)
-    outcome = start_once(api_of(place), trial, engine.waiting)
+    job = DryRun(place.namespace, place.instance, place.owner, desired.image, text, desired.placement)
+    outcome = run_dry_run_job(api_of(place), job, engine.waiting)
     if outcome.refusal:
-        raise _refused(f"a server of {declared.image} doesn't start with", outcome.refusal)
-    if outcome.untried:
-        engine.info(f"the settings could not be tried before they are written: {outcome.untried}")
+        raise _refused(f"a temporary server with image {desired.image}", outcome.refusal)
+    if outcome.skip_reason:
+        engine.info(f"skipped the config dry run: {outcome.skip_reason}")
 
 
-def _refused(who: str, what: str, where: str = "") -> SettingRefused:
+def _refused(server: str, cause: str, where: str = "") -> SettingRefused:
     return SettingRefused(
-        f"{who} the declared settings, and nothing was written: {what}",
+        f"{server} rejected the config; nothing was written",
         where=where,
-        remedy="Correct the setting in the stack config.",
+        cause=cause,
+        remedy="Correct the setting under `config`.",
     )
 
 
-def _try_on(player: Endpoint, dialer: Dialer, settings: Mapping[str, str]) -> ErrorReply | None:
+def _try_on(endpoint: Endpoint, dialer: Dialer, settings: Mapping[str, str]) -> ErrorReply | None:
     """Apply the settings with `CONFIG SET` and revert them. Return the error reply, or None if they are accepted.
 
     Raises ValkeyctlError if the connection fails.
     """
-    session = Session(player, dialer, DRY_RUN_REPLY_TIMEOUT_S)
+    session = Session(endpoint, dialer, DRY_RUN_REPLY_TIMEOUT_S)
     try:
         current = _config_get(session, settings)
         # A directive that this server lacks belongs to another version. Unknown names are reported elsewhere.
@@ -311,7 +311,7 @@ def _pick_test_server(dialer: Dialer, endpoints: list[Endpoint], version: str) -
     """Return a reachable member of the desired minor version. Prefer a replica, because it takes no client writes."""
     primary: Endpoint | None = None
     for endpoint in sorted(endpoints, key=lambda candidate: (-candidate.member.ordinal, candidate.member.shard))[
-        :MOST_ASKED
+        :MAX_TEST_CANDIDATES
     ]:
         try:
             session = Session(endpoint, dialer, DRY_RUN_REPLY_TIMEOUT_S)
@@ -353,10 +353,8 @@ VERIFY_TIMEOUT_S = 20.0
 """Seconds that the agents have to apply the directives."""
 _VERIFY_POLL_S = 0.25
 _MAX_LISTED = 6
-_FIX_SETTING_REMEDY = (
-    "Correct the setting in the stack config and run it again; what a server refused is not in effect there."
-)
-_AGENT_LOGS_REMEDY = "See what the agents tell: kubectl logs of these Pods, container agent."
+_FIX_SETTING_REMEDY = "Correct the rejected setting under `config`, and run `pulumi up` again."
+_AGENT_LOGS_REMEDY = "Check the agent logs of these Pods with `kubectl logs <pod> -c agent`."
 
 
 class SettingsDiffer(ValkeyctlError):  # noqa: N818 - named after the event
@@ -403,12 +401,12 @@ class Difference:
 
     member: Member
     name: str
-    declared: str
+    desired: str
     found: str | None
 
     def __str__(self) -> str:
-        actual = "nothing" if self.found is None else repr(self.found)
-        return f"{self.member} has {actual} for {self.name} where {self.declared!r} is declared"
+        actual = "not reported" if self.found is None else repr(self.found)
+        return f"{self.name} on {self.member} is {actual}, expected {self.desired!r}"
 
 
 def await_settings(
@@ -420,40 +418,41 @@ def await_settings(
     mismatch that remains on an outdated Pod. Raises SettingsDiffer for any other mismatch, KubeError, or the errors of
     `may_go_on`.
     """
-    declared = session.live_settings
-    if not declared:
+    desired = session.live_settings
+    if not desired:
         return []
     until = min(time.monotonic() + VERIFY_TIMEOUT_S, deadline)
     with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
         while True:
             may_go_on()
-            diffs = differences(session, pool, declared)
+            diffs = differences(session, pool, desired)
             if not diffs:
                 return []
             if time.monotonic() >= until:
                 return _report_mismatches(session, diffs)
-            tell(f"waiting for settings: {diffs[0]}{f' and {len(diffs) - 1} more' if len(diffs) > 1 else ''}")
+            more = f" and {len(diffs) - 1} more" if len(diffs) > 1 else ""
+            tell(f"waiting for the agents to apply the config: {diffs[0]}{more}")
             time.sleep(_VERIFY_POLL_S)
 
 
-def differences(session: VerifySession, links: ConnectionPool, declared: Mapping[str, str]) -> list[Difference]:
-    """Run `CONFIG GET` on every member, and return the directives that differ from `declared`."""
+def differences(session: VerifySession, pool: ConnectionPool, desired: Mapping[str, str]) -> list[Difference]:
+    """Run `CONFIG GET` on every member, and return the directives that differ from `desired`."""
     endpoints = session.directory()
     wanted = {member: endpoints[member] for member in session.members if member in endpoints}
 
-    def ask(talk: Talk) -> Mapping[str, str]:
-        reply = talk.ask([("CONFIG", "GET", *declared)])[0]
+    def config_get(connection: Session) -> Mapping[str, str]:
+        reply = connection.ask([("CONFIG", "GET", *desired)])[0]
         if isinstance(reply, ValkeyctlError):
             raise reply
         return pairs_of(reply) if isinstance(reply, list) else {}
 
-    answers = links.each(wanted, ask)
+    replies = pool.each(wanted, config_get)
     mismatches: list[Difference] = []
     for member in session.members:
-        answer = answers.get(member, {})
-        actual = {} if isinstance(answer, ValkeyctlError) else answer
+        result = replies.get(member, {})
+        actual = {} if isinstance(result, ValkeyctlError) else result
         mismatches += [
-            Difference(member, name, value, actual.get(name)) for name, value in differing(declared, actual).items()
+            Difference(member, name, value, actual.get(name)) for name, value in differing(desired, actual).items()
         ]
     return mismatches
 
@@ -463,14 +462,14 @@ def _report_mismatches(session: VerifySession, found: list[Difference]) -> list[
     deferred = [diff for diff in found if diff.member in facts and facts[diff.member].outdated]
     wrong = [diff for diff in found if diff not in deferred]
     if not wrong:
-        return [f"{diff}; its Pod runs the former template, and will have it when it is replaced" for diff in deferred]
+        return [f"{diff}; the Pod is outdated, and gets the setting when it is replaced" for diff in deferred]
     shown = "; ".join(str(diff) for diff in wrong[:_MAX_LISTED])
     more = f"; and {len(wrong) - _MAX_LISTED} more" if len(wrong) > _MAX_LISTED else ""
     pods = {facts[diff.member].pod for diff in wrong if diff.member in facts}
     refusals = _refusals(session.api, session.place.namespace, pods)
     raise SettingsDiffer(
-        f"settings are not in effect {VERIFY_TIMEOUT_S:.0f} s after they were declared: {shown}{more}"
-        + (f". The agents tell: {'; '.join(refusals)}" if refusals else ""),
+        f"the config was not applied within {VERIFY_TIMEOUT_S:.0f} s: {shown}{more}",
+        cause="; ".join(refusals),
         where=session.place.instance,
         remedy=_FIX_SETTING_REMEDY if refusals else _AGENT_LOGS_REMEDY,
     )

@@ -29,10 +29,10 @@ RESTRICTED = {
     "pod-security.kubernetes.io/warn": "restricted",
 }
 TERMINATING_WAIT_S = 120.0
-GONE_WAIT_S = 60.0
+DELETION_WAIT_S = 60.0
 _POLL_S = 0.5
 #: Seconds for which list requests are retried while the API server is overloaded.
-_BUSY_S = 5.0
+_LIST_RETRY_S = 5.0
 _MAX_PARALLEL = 8
 #: Kinds that never block a deletion, because they derive from other objects or only set limits on them.
 _IGNORED_KINDS = frozenset(
@@ -85,10 +85,12 @@ def ensure_namespace(
     }
     existing = api.find(path)
     if existing is not None and terminating(existing):
-        progress(f"waiting for namespace {name}, which is still being deleted")
+        progress(f"waiting for terminating namespace {name} to be deleted")
         remaining = wait_gone(api, name, wait_s)
         if remaining is not None:
-            raise ApiError(f"namespace {name} is still being deleted after {wait_s:.0f} s: {hindrance(remaining)}")
+            raise ApiError(
+                f"namespace {name} is still terminating after {wait_s:.0f} s", cause=deletion_blockers(remaining)
+            )
         existing = None
     if existing is None:
         try:
@@ -108,7 +110,7 @@ def ensure_namespace(
 
 
 def delete_namespace(
-    api: Api, name: str, owner: str, progress: Callable[[str], None], wait_s: float = GONE_WAIT_S
+    api: Api, name: str, owner: str, progress: Callable[[str], None], wait_s: float = DELETION_WAIT_S
 ) -> str:
     """Delete the namespace if the stack of `owner` created it and nothing in it must be kept. Idempotent.
 
@@ -120,19 +122,23 @@ def delete_namespace(
     if existing is None:
         return ""
     if not is_ours(existing, owner):
-        return f"namespace {name} was not created by this stack, and stays"
+        return f"kept namespace {name}: this stack did not create it"
     if not terminating(existing):
         try:
-            blockers = contents(api.patient(_BUSY_S), name, lambda kind, item: _is_transient(kind, item, owner))
+            blockers = contents(api.patient(_LIST_RETRY_S), name, lambda kind, item: _is_transient(kind, item, owner))
         except ApiForbidden as error:
-            return f"namespace {name} stays: what is in it cannot be seen ({error.problem})"
+            return f"kept namespace {name}: cannot list its contents ({error.problem})"
         if blockers:
             listing = ", ".join(blockers[:8]) + (f" and {len(blockers) - 8} more" if len(blockers) > 8 else "")
-            return f"namespace {name} stays, for what is in it: {listing}"
+            return f"kept namespace {name}: it still contains {listing}"
         api.delete(path, uid=str(existing["metadata"]["uid"]))
-    progress(f"waiting until namespace {name} is gone")
+    progress(f"waiting for namespace {name} to be deleted")
     remaining = wait_gone(api, name, wait_s)
-    return "" if remaining is None else f"namespace {name} is not gone after {wait_s:.0f} s: {hindrance(remaining)}"
+    return (
+        ""
+        if remaining is None
+        else f"namespace {name} is still terminating after {wait_s:.0f} s: {deletion_blockers(remaining)}"
+    )
 
 
 def _is_transient(kind: str, item: Object, owner: str) -> bool:
@@ -152,7 +158,7 @@ def is_ours(namespace: Object, owner: str) -> bool:
     return bool(annotated_owner) and stack_of(annotated_owner) == stack_of(owner)
 
 
-def hindrance(namespace: Object) -> str:
+def deletion_blockers(namespace: Object) -> str:
     """Return what delays a namespace's deletion, according to its conditions."""
     conditions = (namespace.get("status") or {}).get("conditions") or []
     messages = [str(c.get("message")) for c in conditions if c.get("status") == "True" and c.get("message")]
@@ -228,7 +234,7 @@ def _namespaced_kinds(api: Api) -> Iterable[tuple[str, str, str]]:
 
 
 @dataclass(frozen=True)
-class Undeclared:
+class RemovedInstance:
     """An instance that the stack owns but no longer declares.
 
     Attributes:
@@ -244,19 +250,19 @@ class Undeclared:
 
     def describe(self) -> str:
         """Return a preview line for the deletion and its effect on the data."""
-        return f"delete {self.instance}, which isn't declared any more: {self._data()}"
+        return f"delete {self.instance}, which is no longer in the stack: {self._data()}"
 
     def _data(self) -> str:
         if self.deleted:
-            return f"its data goes for good, with {so_many(self.deleted, 'volume')}"
+            return f"its data and {so_many(self.deleted, 'PVC')} are permanently deleted"
         if self.kept and not self.written:
-            return f"its data goes for good: it isn't written to its {so_many(self.kept, 'volume')}"
+            return f"its data is permanently deleted, because it is not persisted to its {so_many(self.kept, 'PVC')}"
         if self.kept:
-            return f"its data stays, on {so_many(self.kept, 'volume')}, as `reclaimPolicy` has it"
-        return "it has no volumes, so that its data goes for good"
+            return f"its data is retained on {so_many(self.kept, 'PVC')} (`reclaimPolicy: Retain`)"
+        return "its data is permanently deleted, because it has no PVCs"
 
 
-def undeclared(api: Api, namespace: str, stack: str, declared: Collection[str]) -> list[Undeclared]:
+def removed_instances(api: Api, namespace: str, stack: str, declared: Collection[str]) -> list[RemovedInstance]:
     """Return the instances in a namespace that `stack` owns but that are not in `declared`, sorted by name.
 
     `stack` has the form `<organization>/<project>/<stack>`. Read-only. Raises KubeError.
@@ -282,9 +288,9 @@ def undeclared(api: Api, namespace: str, stack: str, declared: Collection[str]) 
     ]
 
 
-def _with_volumes(instance: str, claims: Collection[Object], *, written: bool) -> Undeclared:
+def _with_volumes(instance: str, claims: Collection[Object], *, written: bool) -> RemovedInstance:
     deleted = sum(1 for claim in claims if claim["metadata"]["annotations"].get(RECLAIM_ANNOTATION) == "Delete")
-    return Undeclared(instance, len(claims) - deleted, deleted, written)
+    return RemovedInstance(instance, len(claims) - deleted, deleted, written)
 
 
 def _is_persisted(status: InstanceStatus | None) -> bool:

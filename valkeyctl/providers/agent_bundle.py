@@ -221,7 +221,7 @@ def _library_directory(name: str) -> Path:
         raise pulumi.RunError(
             "cannot build the agent bundle\n"
             f"  cause: the agent runs {required} in every Pod, but {found}\n"
-            f"  fix:   run `pip install {required}` in the Python environment of the Pulumi program"
+            f"  fix:   Run `pip install {required}` in the Python environment of the Pulumi program."
         )
     return Path(str(installed.locate_file(name)))
 
@@ -291,8 +291,9 @@ class AgentCodeProvider(Provider):
         place, bundle = place_of(news), agent_bundle()
         if bundle.digest != news["digest"]:
             raise ValkeyctlError(
-                "cannot write the agent bundle: its sources changed while Pulumi was running "
-                f"(expected digest {news['digest']}, found {bundle.digest})",
+                "cannot write the agent bundle",
+                cause=f"its sources changed while Pulumi was running (expected digest {news['digest']}, found "
+                f"{bundle.digest})",
                 remedy="Run `pulumi up` again.",
             )
         write_code(

@@ -16,7 +16,7 @@ from valkeyctl.providers.pulumi_compat import (
     requested_urn,
     start_provider_process,
 )
-from valkeyctl.providers.replace_guard import KnownConnections, Urns
+from valkeyctl.providers.replace_guard import KnownConnections, KnownUrns
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The connection to Kubernetes.
@@ -64,7 +64,7 @@ def options(opts: pulumi.ResourceOptions | None) -> pulumi.ResourceOptions:
 
 Props = dict[str, Any]
 
-ways, urns = KnownConnections(), Urns()
+connections, urns = KnownConnections(), KnownUrns()
 
 
 class Provider(dynamic.ResourceProvider):
@@ -115,8 +115,8 @@ class Provider(dynamic.ResourceProvider):
             engine().declared()
             olds, news = plain_props(_olds), plain_props(news)
             try:
-                ways.declares(olds, news)
-                urns.declares(type(self).__name__, requested_urn(), olds, news)
+                connections.record_declared(olds, news)
+                urns.record_declared(type(self).__name__, requested_urn(), olds, news)
                 return dynamic.CheckResult(self.check_it(olds, news), [])
             except ValkeyctlError as error:
                 return dynamic.CheckResult(news, [dynamic.CheckFailure("", error.render())])
@@ -136,7 +136,7 @@ class Provider(dynamic.ResourceProvider):
         with engine().working():
             engine().refreshed()
             if self.one_per_instance:
-                urns.reads(type(self).__name__, requested_urn(), props)
+                urns.record_read(type(self).__name__, requested_urn(), props)
             return self.read_it(id_, plain_props(props))
 
     def update(self, _id: str, _olds: Props, _news: Props) -> dynamic.UpdateResult:
@@ -156,7 +156,7 @@ class Provider(dynamic.ResourceProvider):
                     f"refusing to delete {_id}: its objects may belong to a replacement that is in use",
                     "the URN of the resource cannot be determined from Pulumi's request",
                 )
-            props = ways.with_newest(plain_props(_props))
+            props = connections.with_working_connection(plain_props(_props))
             if urns.is_replaced_by_itself(kind, urn, props):
                 return
             urns.refuse_ambiguous_replacement(kind, urn, props)

@@ -13,7 +13,7 @@ from valkeyctl.providers.base import Connection, Props, Provider, options
 from valkeyctl.providers.pulumi_compat import engine
 
 if TYPE_CHECKING:
-    from valkeyctl.operations.namespaces import Undeclared
+    from valkeyctl.operations.namespaces import RemovedInstance
 
 
 class NamespaceProvider(Provider):
@@ -26,19 +26,19 @@ class NamespaceProvider(Provider):
         """
         from valkeyctl.dataplane.errors import Blocked  # noqa: PLC0415
 
-        watched = {} if is_unknown(news.get("watched")) else news.get("watched") or {}
-        removed = {instance.instance for instance in _undeclared(news)} if watched else set[str]()
-        for name, owner in sorted(watched.items()):
+        sentinel_owners = {} if is_unknown(news.get("sentinel_owners")) else news.get("sentinel_owners") or {}
+        removed = {instance.instance for instance in _removed_instances(news)} if sentinel_owners else set[str]()
+        for name, owner in sorted(sentinel_owners.items()):
             if owner in removed:
                 raise Blocked(
-                    f"{name} is watched by the Sentinels of {owner}, which isn't declared any more and would be "
-                    "deleted with them",
+                    f"{name} references the Sentinels of {owner}, which this update would delete",
+                    cause=f"{owner} is no longer in the stack",
                     where=f"valkey:instances.{name}.sentinel.reference.name",
-                    remedy=f"Keep {owner}, or take the reference out first: then {name} gets Sentinels of its own.",
+                    remedy=f"Keep {owner}, or first remove the reference, so that {name} gets its own Sentinels.",
                 )
             if owner not in (news.get("instances") or ()) and _lacks_sentinels(news, owner):
                 raise Blocked(
-                    f"the namespace {news['namespace']} has no Sentinels that belong to {owner}",
+                    f"namespace {news['namespace']} has no Sentinels that belong to {owner}",
                     where=f"valkey:instances.{name}.sentinel.reference.name",
                     remedy=f"Correct the name, or deploy {owner} first.",
                 )
@@ -98,7 +98,7 @@ def _warn_of_deleted_instances(props: Props) -> None:
 
     This resource does so because a preview calls no provider for a deletion, and Pulumi's output does not mention data.
     """
-    for instance in _undeclared(props):
+    for instance in _removed_instances(props):
         engine().to_do(instance.describe(), warn=True)
 
 
@@ -118,17 +118,17 @@ def _lacks_sentinels(props: Props, owner: str) -> bool:
         return False
 
 
-def _undeclared(props: Props) -> list[Undeclared]:
+def _removed_instances(props: Props) -> list[RemovedInstance]:
     """Return the stack's instances that exist but are no longer declared. Empty if that cannot be determined."""
     from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
-    from valkeyctl.operations.namespaces import undeclared  # noqa: PLC0415
+    from valkeyctl.operations.namespaces import removed_instances  # noqa: PLC0415
     from valkeyctl.operations.session import api_of  # noqa: PLC0415
 
     declared, place = props.get("instances"), place_of(props)
     if declared is None or is_unknown([declared, place.namespace, place.context, place.kubeconfig]):
         return []
     try:
-        return undeclared(api_of(place), place.namespace, place.owner, declared)
+        return removed_instances(api_of(place), place.namespace, place.owner, declared)
     except ValkeyctlError:  # `Preflight` reports an unreachable API server.
         return []
 
@@ -154,7 +154,7 @@ class Namespace(dynamic.Resource, module="valkey", name="Namespace"):
         namespace: pulumi.Input[str],
         owner: pulumi.Input[str],
         instances: Sequence[str] | None = None,
-        watched: Mapping[str, str] | None = None,
+        sentinel_owners: Mapping[str, str] | None = None,
         opts: pulumi.ResourceOptions | None = None,
     ) -> None:
         """Declare the namespace.
@@ -166,12 +166,12 @@ class Namespace(dynamic.Resource, module="valkey", name="Namespace"):
             owner: Identifier of the stack, for the owner annotation.
             instances: Names of all instances that the stack declares. A preview warns about the data of any other
                 instance that the stack has in the namespace. None disables the warning.
-            watched: Map from each instance that references Sentinels outside `instances` to their owner's name.
+            sentinel_owners: Map from each instance that references Sentinels outside `instances` to their owner's name.
             opts: Pulumi resource options.
         """
         props: dict[str, Any] = {**connection.props(), "namespace": namespace, "owner": owner}
         if instances is not None:
             props["instances"] = list(instances)
-        if watched:
-            props["watched"] = dict(watched)
+        if sentinel_owners:
+            props["sentinel_owners"] = dict(sentinel_owners)
         super().__init__(NamespaceProvider(), name, props, options(opts))

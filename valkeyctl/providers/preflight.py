@@ -49,7 +49,7 @@ class PreflightProvider(Provider):
 
         refuse_move(olds, news)
         refuse_replaced_provider(olds, news)
-        checks.refuse_other_storage(olds, news)
+        checks.check_storage(olds, news)
         inputs = {**news, "former_owners": owners(olds, news)[1:]}
         inputs.pop("provider_id", None)
         if not is_unknown({key: value for key, value in inputs.items() if key != "former_owners"}):
@@ -57,19 +57,19 @@ class PreflightProvider(Provider):
             if olds and not found:
                 refuse_kubernetes_cluster_change(olds, inputs)
             running = checks.running_pods(inputs)
-            checks.refuse_other_tls(inputs, running)  # Before the checks that `allow_data_loss` can override.
+            checks.check_tls_change(inputs, running)  # Before the checks that `allow_data_loss` can override.
             if checks.has_servers(inputs):
-                checks.refuse_other_architecture(inputs)  # Before the volume checks, whose fix would not help.
+                checks.check_architecture(inputs)  # Before the volume checks, whose fix would not help.
             checks.refuse_orphan_removal(
                 olds, inputs, engine()
             )  # Before the checks that treat orphaned Pods as missing.
             if not olds:
-                checks.refuse_other_volumes(inputs, found)
+                checks.check_existing_volumes(inputs, found)
                 if not urns.is_in_state(requested_urn()):
                     checks.warn_of_adoption(inputs, found, engine())
             if checks.has_servers(inputs):
                 checks.refuse_unsafe_changes(olds, inputs, running)
-                checks.refuse_older_servers(olds, inputs)
+                checks.check_version_change(olds, inputs)
             checks.check_certificate(inputs, engine(), planning=True)
             checks.warn_of_missing_classes(olds, inputs, engine())
         return inputs
@@ -105,7 +105,7 @@ class PreflightProvider(Provider):
         if not urns.is_in_state(requested_urn()):
             steps.release_field_managers(props, found)
         if checks.has_servers(props):
-            checks.refuse_other_architecture(props)
+            checks.check_architecture(props)
             steps.dry_run_config({}, props, engine())
             steps.ensure_shared_objects(props)
             steps.pause_or_resume(props, engine())
@@ -152,7 +152,7 @@ class PreflightProvider(Provider):
         if checks.has_servers(props):
             leftovers |= checks.workloads_of(api, place)
         for item in remove_owned(api, place.namespace, leftovers, owner_ids):
-            engine().info(f"{item.kind} {item.name} was left by an interrupted run, and is deleted")
+            engine().info(f"deleted {item.kind} {item.name}, left over from an interrupted update")
         checks.delete_orphans(props, engine())
         if checks.has_servers(props):
             remember(api, place.namespace, place.instance, place.owner, checks.claims_of(props))
@@ -212,7 +212,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
                 settings.
             trial_placement: Scheduling fields of the Pod of that temporary server.
             replicas: Number of replicas per primary.
-            tls: `{"secretName", "members", "services"}` for `look_at_certificates`, or None without TLS.
+            tls: `{"secretName", "members", "services"}` for `check_certificates`, or None without TLS.
             architecture: "replica" or "failover". None or "cluster" means a cluster. "sentinel" means a standalone set
                 of Sentinels, which skips the checks and steps for servers.
             sentinels: The `sentinel` input of `PrimaryAssignment`. Sentinels are deregistered before a scale-in.

@@ -66,8 +66,11 @@ class PulumiCompatError(ValkeyctlError, pulumi.RunError):
     def __init__(self, what: str, cause: str) -> None:
         installed = ", ".join(f"{name} {_installed_version(name)}" for name in VERIFIED_VERSIONS)
         verified = " ".join(f"{name}=={version}" for name, version in VERIFIED_VERSIONS.items())
-        super().__init__(what, remedy=f"install the verified versions (`pip install {verified}`) and run Pulumi again")
-        self.cause = f"{cause} (installed: {installed})"
+        super().__init__(
+            what,
+            cause=f"{cause} (installed: {installed})",
+            remedy=f"Install the verified versions (`pip install {verified}`) and run Pulumi again.",
+        )
 
     def __str__(self) -> str:
         return self.render()

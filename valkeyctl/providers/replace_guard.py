@@ -19,32 +19,32 @@ from valkeyctl.operations.props import CONNECTION_KEYS, Place, Props, is_unknown
 
 UNAUTHORIZED = 401
 
-Way = tuple[Any, ...]
+ConnectionKey = tuple[Any, ...]
 
 
 class KnownConnections:
     """The connections that the program has declared in this run, in order."""
 
     def __init__(self) -> None:
-        self._declared: dict[Way, None] = {}
-        self._successors: dict[Way, Way] = {}
+        self._declared: dict[ConnectionKey, None] = {}
+        self._successors: dict[ConnectionKey, ConnectionKey] = {}
 
-    def declares(self, olds: Props, news: Props) -> None:
+    def record_declared(self, olds: Props, news: Props) -> None:
         """Record the connection in `news`, and that it supersedes the one in `olds`. Ignores unknown values."""
-        way = way_of(news)
-        if not is_unknown(way):
-            self._declared[way] = None
+        connection = connection_key(news)
+        if not is_unknown(connection):
+            self._declared[connection] = None
             if olds:
-                self._successors[way_of(olds)] = way
+                self._successors[connection_key(olds)] = connection
 
-    def with_newest(self, props: dict[str, Any]) -> dict[str, Any]:
+    def with_working_connection(self, props: dict[str, Any]) -> dict[str, Any]:
         """Return the props of a resource to delete, with a current connection if its own no longer works.
 
         That happens when a token expires or a context is renamed. The substitute is the connection that superseded it,
         or else the latest one to the same API server. A working connection is kept, because the credentials of other
         resources may not be authorized for this delete.
         """
-        own, known = way_of(props), list(self._declared)
+        own, known = connection_key(props), list(self._declared)
         if not known or own in known or not _credentials_rejected(own):
             return props
         replacement = self._successors.get(own)
@@ -53,26 +53,26 @@ class KnownConnections:
         return props if replacement is None else {**props, **dict(zip(CONNECTION_KEYS, replacement, strict=True))}
 
 
-def way_of(props: Props) -> Way:
+def connection_key(props: Props) -> ConnectionKey:
     """Return the connection in `props` as a hashable tuple of the values of `CONNECTION_KEYS`."""
     return tuple(props.get(key) or None for key in CONNECTION_KEYS)
 
 
-def server_of(way: Way) -> str:
+def server_of(connection: ConnectionKey) -> str:
     """Return the address of the connection's API server, or "" if the connection cannot be resolved."""
     from valkeyctl.operations.session import api_of  # noqa: PLC0415
 
     with suppress(ValkeyctlError):
-        return api_of(_place(way)).target.server
+        return api_of(_location(connection)).target.server
     return ""
 
 
-def _credentials_rejected(way: Way) -> bool:
+def _credentials_rejected(connection: ConnectionKey) -> bool:
     """Return whether the connection is unusable: the API server returns 401, or a non-API error occurs."""
     from valkeyctl.operations.session import api_of  # noqa: PLC0415
 
     try:
-        api_of(_place(way)).get("/version")
+        api_of(_location(connection)).get("/version")
     except ApiError as error:
         return error.status == UNAUTHORIZED
     except ValkeyctlError:  # For example, a credential plugin has failed.
@@ -80,8 +80,8 @@ def _credentials_rejected(way: Way) -> bool:
     return False
 
 
-def _place(way: Way) -> Place:
-    return place_of(dict(zip(CONNECTION_KEYS, way, strict=True)))
+def _location(connection: ConnectionKey) -> Place:
+    return place_of(dict(zip(CONNECTION_KEYS, connection, strict=True)))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -98,7 +98,7 @@ _Identity = tuple[str, ...]
 _NAME_KEYS = ("instance", "set_name", "config_map", "secret_name")
 
 
-class Urns:
+class KnownUrns:
     """The URNs under which this provider process has seen each resource read and declared."""
 
     def __init__(self) -> None:
@@ -107,14 +107,14 @@ class Urns:
         self._declared_names: dict[tuple[str, str], tuple[str, ...]] = {}
         self._in_state: set[str] = set()
 
-    def reads(self, kind: str, urn: str, props: Props) -> None:
+    def record_read(self, kind: str, urn: str, props: Props) -> None:
         """Record that Pulumi's state has the resource under `urn`."""
         if urn:
             self._in_state.add(urn)
         if identity := _identity(kind, urn, props):
             self._read[identity] = urn
 
-    def declares(self, kind: str, urn: str, olds: Props, news: Props) -> None:
+    def record_declared(self, kind: str, urn: str, olds: Props, news: Props) -> None:
         """Record that the program declares the resource. Raises ChangeRefused if the state has it under another URN."""
         self._declared_names[kind, urn] = _names(news)
         if urn and olds:
@@ -126,8 +126,9 @@ class Urns:
         former = self._read.get(identity, urn)
         if not olds and former != urn:
             raise ChangeRefused(
-                f"Pulumi's state has this instance as {former}. Pulumi would create it as {urn} and then delete the "
-                "old URN, which would delete the same objects and their data",
+                f"the instance is in Pulumi's state under another URN, {former}",
+                cause=f"Pulumi would create {urn} and then delete the old URN, which would delete the same objects "
+                "and their data",
                 where=identity[-1],
                 remedy="Add the old parent to the component's options: `aliases=[pulumi.Alias(parent=…)]`, with "
                 "`pulumi.ROOT_STACK_RESOURCE` if it had no parent.",
@@ -154,8 +155,9 @@ class Urns:
         names = _names(props)
         if self._declared_names.get((kind, urn)) == names:
             raise ChangeRefused(
-                "refusing to delete the replaced resource: its replacement has the same object names, and the API "
-                "server's address has changed or is unknown, so they may be the same objects",
+                "refusing to delete the replaced resource",
+                cause="its replacement has the same object names, and the API server's address has changed or is "
+                "unknown, so they may be the same objects",
                 where=names[-1],
                 remedy="Remove the entry marked `delete: true` for this URN from Pulumi's state "
                 "(`pulumi stack export`, then `pulumi stack import`), which deletes no objects.",
@@ -167,7 +169,8 @@ class Urns:
         declared = self._declared.get(identity, urn) if identity else urn
         if declared != urn:
             raise ChangeRefused(
-                f"refusing to delete the objects and their data: the program still declares them as {declared}",
+                "refusing to delete the objects and their data",
+                cause=f"the program still declares them as {declared}",
                 where=identity[-1],
                 remedy="Remove the old component from Pulumi's state, which deletes no objects: find its URN with "
                 "`pulumi stack --show-urns`, then run `pulumi state delete --target-dependents <URN>`.",
@@ -183,7 +186,7 @@ def _names(props: Props) -> tuple[str, ...]:
 
 def _identity(kind: str, urn: str, props: Props) -> _Identity:
     """Return the resource's identity, or an empty tuple if any part of it is unknown."""
-    connection, names = way_of(props), _names(props)
+    connection, names = connection_key(props), _names(props)
     if not urn or is_unknown([*connection, *names]) or not (server := server_of(connection)):
         return ()
     return (kind, server, *names)
@@ -200,13 +203,13 @@ def refuse_replaced_provider(olds: Props, news: Props) -> None:
     provider. Pulumi would then replace all of the provider's resources: each create adopts the existing object, and the
     following delete removes that same object by name.
     """
-    had, has = olds.get("cluster_identifier"), news.get("cluster_identifier")
-    if had and has and not is_unknown(has) and had != has:
+    old_id, new_id = olds.get("cluster_identifier"), news.get("cluster_identifier")
+    if old_id and new_id and not is_unknown(new_id) and old_id != new_id:
         raise ChangeRefused(
-            f"the Kubernetes provider has another `cluster_identifier` than what made this instance ({has!r}, {had!r} "
-            "before). Pulumi takes that for another cluster: it would delete all Pods, and make everything anew",
+            f"cannot change the Kubernetes provider's `cluster_identifier` from {old_id!r} to {new_id!r}",
+            cause="Pulumi would treat it as another cluster, delete all Pods and recreate every object",
             where=str(news.get("instance") or ""),
-            remedy=f"Give the provider `cluster_identifier={had!r}`.",
+            remedy=f"Set `cluster_identifier={old_id!r}` on the provider.",
         )
     # A provider ID that is unknown in a preview reveals the replacement. After the preview it cannot be detected.
     if not is_unknown(news.get("provider_id")) or is_unknown([news.get("kubeconfig"), news.get("context")]):
@@ -214,12 +217,12 @@ def refuse_replaced_provider(olds: Props, news: Props) -> None:
     before, after = _cluster(olds), _cluster(news)
     if before and after and before != after:
         raise ChangeRefused(
-            "the program's Kubernetes provider leads to another address than before, or trusts another CA. Pulumi "
-            "takes that for another cluster: it would replace the provider, and delete all that was made through it",
+            "cannot change the API server address or CA of the program's Kubernetes provider",
+            cause="Pulumi would treat it as another cluster, replace the provider and delete all of its resources",
             where=str(news.get("instance") or ""),
-            remedy="Put the former kubeconfig back, give the provider a `cluster_identifier` (any text that stays) "
-            "and run `pulumi up`; where the former address is gone, with `--refresh=false --target "
-            "'**pulumi:providers:kubernetes**'`. After that, another kubeconfig replaces nothing.",
+            remedy="Restore the previous kubeconfig, set a constant `cluster_identifier` on the provider, and run "
+            "`pulumi up`. If the previous address is unreachable, add `--refresh=false --target "
+            "'**pulumi:providers:kubernetes**'`. After that, a kubeconfig change replaces nothing.",
         )
 
 
@@ -233,7 +236,7 @@ def refuse_kubernetes_cluster_change(olds: Props, news: Props) -> None:
     from valkeyctl.operations.preflight.checks import objects_of  # noqa: PLC0415
     from valkeyctl.operations.session import api_of  # noqa: PLC0415
 
-    before, after = way_of(olds), way_of(news)
+    before, after = connection_key(olds), connection_key(news)
     if before == after or (former := server_of(before)) == server_of(after):
         return
     place, objects_remain = place_of(olds), True
@@ -245,11 +248,12 @@ def refuse_kubernetes_cluster_change(olds: Props, news: Props) -> None:
         return
     keys = [key for key in ("context", "kubeconfig") if olds.get(key) != news.get(key)]
     raise ChangeRefused(
-        "nothing of the instance is where this leads now: it would be made there, empty, and what Pulumi has made so "
-        "far would run on where it is, without Pulumi knowing of it",
+        "cannot move the instance to another Kubernetes cluster",
+        cause="the new connection finds none of its objects, so Pulumi would create an empty instance there and leave "
+        "the existing one running unmanaged",
         where=" and ".join(f"kubernetes.{key}" for key in keys),
-        remedy="Put it back as it was. To have the instance in another Kubernetes cluster, make a new stack for that "
-        "and copy the data. If the former cluster is gone, see "
+        remedy="Revert the change. To move the instance, create a new stack for the other Kubernetes cluster and copy "
+        "the data. If the previous cluster no longer exists, see "
         "docs/troubleshooting.md#forget-a-deleted-kubernetes-cluster.",
     )
 

@@ -102,13 +102,13 @@ FIRST, SECOND = HOST.format(0), HOST.format(1)
 
 
 def test_the_file_is_there_before_the_sentinel_starts(names: Names) -> None:
-    assert names.start("begin").wait(timeout=DEADLINE_S) == 0
+    assert names.start("init").wait(timeout=DEADLINE_S) == 0
     assert (names.folder / "names" / "hosts").read_text() == Path("/etc/hosts").read_text()
 
 
 @pytest.mark.core
 def test_names_are_found_and_stay_while_dns_is_away(names: Names) -> None:
-    names.start("begin").wait(timeout=DEADLINE_S)
+    names.start("init").wait(timeout=DEADLINE_S)
     before = (names.folder / "names" / "hosts").stat().st_ino
     known = {OWN: "10.0.0.2", FIRST: "10.0.0.3", SECOND: "fd00::4"}
     names.dns(known)
@@ -131,7 +131,7 @@ def test_names_are_found_and_stay_while_dns_is_away(names: Names) -> None:
 def test_an_address_that_two_have_is_nobodys(names: Names) -> None:
     names.monitor(FIRST, OTHER)
     names.dns({OWN: "10.0.0.2", FIRST: "10.0.0.3", OTHER: "10.0.0.2"})
-    names.start("begin").wait(timeout=DEADLINE_S)
+    names.start("init").wait(timeout=DEADLINE_S)
     names.start()
     names.comes_to({FIRST: "10.0.0.3"})
 

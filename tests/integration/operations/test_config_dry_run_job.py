@@ -12,7 +12,7 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.fake_dry_run_node import JOBS, TrialNode
 from tests.unit.operations.test_config_dry_run import GOOD, nobody, trial
 from valkeyctl.kube.client import Api
-from valkeyctl.operations.config_check import start_once
+from valkeyctl.operations.config_check import run_dry_run_job
 
 pytestmark = pytest.mark.core
 
@@ -33,8 +33,8 @@ def node(request: pytest.FixtureRequest, fake: FakeApi, tmp_path: Path) -> Trial
     ids=["good", "locale", "range", "unknown"],
 )
 def test_a_real_server_says_what_is_wrong(api: Api, node: TrialNode, tmp_path: Path, more: str, words: str) -> None:
-    outcome = start_once(api, trial(GOOD + more), nobody)
-    assert outcome.untried == ""
+    outcome = run_dry_run_job(api, trial(GOOD + more), nobody)
+    assert outcome.skip_reason == ""
     assert outcome.refusal.startswith(words)
     assert bool(outcome.refusal) is bool(words)
     assert len(node.jobs) == 1

@@ -8,7 +8,7 @@ import pytest
 
 from components import ClusterArgs
 from components.config.render import base_file, live_file, settings_input
-from components.config.validate import DIRECTIVES, owned_reason, owned_table, value_problem
+from components.config.validate import UNLISTED_DIRECTIVES, reserved_directives, reserved_reason, value_problem
 from components.config.versions import DEFAULTS, RELEASES, SETTINGS, START_ONLY
 from tests.dataplane.servers import LINES, binary
 from tools.generate_catalog import TARGET, WHEELS, VersionCatalog, probe, render, running
@@ -92,17 +92,17 @@ def test_the_server_accepts_every_line_that_is_written(line: str, persistent: bo
     assert complaint(line, text.replace('dir "/data"', f'dir "{tmp_path}"'), tmp_path) is None
 
 
-@pytest.mark.parametrize("pattern", [pattern for pattern, _ in owned_table()])
+@pytest.mark.parametrize("pattern", [pattern for pattern, _ in reserved_directives()])
 def test_every_owned_name_is_one_of_the_server(pattern: str) -> None:
     known = {name for table in SETTINGS.values() for name in table}
-    assert pattern in DIRECTIVES or fnmatch.filter(known, pattern)
+    assert pattern in UNLISTED_DIRECTIVES or fnmatch.filter(known, pattern)
 
 
 def test_what_is_written_as_owned_is_owned() -> None:
     for text in (base_file(ClusterArgs()), live_file(ClusterArgs())):
         owned = [line.split(" ")[0] for line in text.split("# Owned")[1].splitlines()[1:] if line]
         assert owned
-        assert [name for name in owned if not owned_reason(name)] == []
+        assert [name for name in owned if not reserved_reason(name)] == []
 
 
 @pytest.mark.parametrize("line", LINES)

@@ -9,7 +9,7 @@ import pulumi_kubernetes as kubernetes
 import pytest
 
 from components import Connection, make
-from components.args.defaults import INSTANCES, placed
+from components.args.defaults import INSTANCE_MODELS, to_args
 from tests.unit.components.recording import Program, Registered, record
 from valkeyctl.providers.agent_bundle import Bundle
 
@@ -122,11 +122,11 @@ def program(
     args: dict[str, Any], connection: Connection | None = None, *, own: bool, architecture: str = "cluster"
 ) -> Program:
     def run() -> dict[str, pulumi.Output[Any]]:
-        # As most programs make one: it says nothing of ConfigMaps.
+        # As most programs make one: it has no entry for ConfigMaps.
         opts = pulumi.ResourceOptions(provider=kubernetes.Provider("mine", context="prod")) if own else None
-        instance = INSTANCES[architecture].model_validate(BASE | args | {"architecture": architecture})
+        instance = INSTANCE_MODELS[architecture].model_validate(BASE | args | {"architecture": architecture})
         way = connection or (None if own else Connection(context="prod"))
-        return dict(make("sessions", placed(instance, connection=way), opts).summary)
+        return dict(make("sessions", to_args(instance, connection=way), opts).summary)
 
     return record(run)
 

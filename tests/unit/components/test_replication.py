@@ -410,7 +410,7 @@ def test_a_sentinel_has_its_names_from_beside_it() -> None:
     pod = failover()["StatefulSet sessions-sentinel"].inputs["spec"]["template"]["spec"]
     (container,), (beside,) = pod["containers"], pod["initContainers"]
     assert beside["restartPolicy"] == "Always"
-    assert beside["lifecycle"]["postStart"]["exec"]["command"] == [*beside["command"], "begin"]
+    assert beside["lifecycle"]["postStart"]["exec"]["command"] == [*beside["command"], "init"]
     (hosts,) = (mount for mount in container["volumeMounts"] if mount["mountPath"] == "/etc/hosts")
     (written,) = (mount for mount in beside["volumeMounts"] if mount["name"] == hosts["name"])
     assert (hosts["subPath"], written["mountPath"]) == ("hosts", "/run/names")

@@ -507,7 +507,7 @@ def test_ours_stays_where_its_contents_cannot_be_seen(api: Api, fake: FakeApi) -
 def test_ours_stays_where_the_api_server_is_too_busy_to_list_claims(
     api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(namespaces, "_BUSY_S", 0.0)
+    monkeypatch.setattr(namespaces, "_LIST_RETRY_S", 0.0)
     fake.put(NAMESPACE, owned(OWNER))
     fake.put(f"{NAMESPACE}/persistentvolumeclaims/data-0", owned(OWNER))
     fake.fault = lambda _method, path: 429 if path == "/api/v1" else None

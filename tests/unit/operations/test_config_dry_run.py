@@ -12,7 +12,7 @@ from tests.unit.operations.fake_dry_run_node import JOBS, TrialNode, ended
 from valkeyctl.dataplane.errors import Interrupted
 from valkeyctl.kube.client import Api
 from valkeyctl.operations import config_check as trials
-from valkeyctl.operations.config_check import DryRun, Outcome, start_once
+from valkeyctl.operations.config_check import DryRun, Outcome, run_dry_run_job
 
 GOOD = 'cluster-enabled "yes"\nproc-title-template "$(HOME) $$ {title}"\nappendonly "yes"\n'
 
@@ -27,7 +27,7 @@ def nobody(_line: str) -> None:
 
 def test_kubernetes_ends_it_where_nobody_does(api: Api, fake: FakeApi) -> None:
     node = TrialNode(fake, lambda _spec: ended(0))
-    start_once(api, trial(), nobody)
+    run_dry_run_job(api, trial(), nobody)
     spec = node.jobs[0]["spec"]
     assert 0 < spec["activeDeadlineSeconds"] <= 60
     assert 0 < spec["ttlSecondsAfterFinished"] <= 60
@@ -55,15 +55,15 @@ def pending(*containers: Any, **more: Any) -> Object:
 )
 def test_what_is_no_word_of_a_server_is_no_refusal(api: Api, fake: FakeApi, status: Object, why: str) -> None:
     TrialNode(fake, lambda _spec: status)
-    outcome = start_once(api, trial(), nobody)
+    outcome = run_dry_run_job(api, trial(), nobody)
     assert outcome.refusal == ""
-    assert why in outcome.untried
+    assert why in outcome.skip_reason
     assert not any(path.startswith(JOBS) for path in fake.objects)
 
 
 def test_who_may_make_no_job_is_told_so(api: Api, fake: FakeApi) -> None:
     fake.fault = lambda method, path: 403 if method == "POST" and path.startswith(JOBS) else None
-    assert "jobs" in start_once(api, trial(), nobody).untried
+    assert "jobs" in run_dry_run_job(api, trial(), nobody).skip_reason
 
 
 def test_a_pod_that_never_starts_is_not_waited_for_for_ever(
@@ -71,7 +71,7 @@ def test_a_pod_that_never_starts_is_not_waited_for_for_ever(
 ) -> None:
     monkeypatch.setattr(trials, "DRY_RUN_TIMEOUT_S", 0.4)
     TrialNode(fake, lambda _spec: pending(*waiting("ContainerCreating")))
-    assert start_once(api, trial(), nobody) == Outcome(untried="its Pod didn't start within 0 s")
+    assert run_dry_run_job(api, trial(), nobody) == Outcome(skip_reason="its Pod didn't start within 0 s")
 
 
 def test_it_ends_with_whom_it_works_for_and_leaves_nothing(api: Api, fake: FakeApi) -> None:
@@ -79,6 +79,6 @@ def test_it_ends_with_whom_it_works_for_and_leaves_nothing(api: Api, fake: FakeA
         raise Interrupted("pulumi has ended")
 
     with pytest.raises(Interrupted):
-        start_once(api, trial(), gone)
+        run_dry_run_job(api, trial(), gone)
     assert ("POST", JOBS) in fake.seen
     assert not any(path.startswith(JOBS) for path in fake.objects)

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from components import make
-from components.args.defaults import INSTANCES
+from components.args.defaults import INSTANCE_MODELS
 from policies.evaluate import evaluate, evaluate_stack
 from policies.model import Context, Resource
 from policies.rules import BY_NAME
@@ -233,4 +233,6 @@ def test_typical_mistake_fails_the_prod_profile(mistake: str) -> None:
 
 
 def test_prod_requires_tls_if_instances_support_it() -> None:
-    assert ("tls" in INSTANCES["cluster"].model_fields) == (profile("prod")["tls"]["enforcementLevel"] == "mandatory")
+    assert ("tls" in INSTANCE_MODELS["cluster"].model_fields) == (
+        profile("prod")["tls"]["enforcementLevel"] == "mandatory"
+    )

@@ -15,7 +15,7 @@ from valkeyctl.providers.shard_guard import ShardGuardProvider
 
 def test_what_goes_is_reached_as_what_stays(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its own context was renamed since the last `up`."""
-    monkeypatch.setattr(base, "ways", KnownConnections())
+    monkeypatch.setattr(base, "connections", KnownConnections())
     fake.put(SECRET, owned(OWNER))
     stays, goes = props(fake), props(fake, secret_name="sessions-auth", key="password", context="renamed")  # noqa: S106
     ShardGuardProvider().check({**stays, "context": "renamed"}, stays)
@@ -28,21 +28,21 @@ def test_of_several_ways_to_a_server_the_last_declared_is_taken(fake: FakeApi) -
     elsewhere = props(fake, kubeconfig=json.dumps({**json.loads(fake.kubeconfig), "clusters": []}))
     oldest, newest = (fake.kubeconfig.replace("not-so-secret", name) for name in ("oldest", "newest"))
     run = KnownConnections()
-    run.declares({}, props(fake, kubeconfig=newest))
-    run.declares({}, elsewhere)
+    run.record_declared({}, props(fake, kubeconfig=newest))
+    run.record_declared({}, elsewhere)
     # It still serves: whoever deploys the others may have no right to what goes.
-    assert run.with_newest(props(fake, kubeconfig=oldest))["kubeconfig"] == oldest
+    assert run.with_working_connection(props(fake, kubeconfig=oldest))["kubeconfig"] == oldest
     fake.fault = lambda _method, _path: 401
-    assert run.with_newest(props(fake, kubeconfig=oldest))["kubeconfig"] == newest
-    assert run.with_newest(elsewhere) == elsewhere
+    assert run.with_working_connection(props(fake, kubeconfig=oldest))["kubeconfig"] == newest
+    assert run.with_working_connection(elsewhere) == elsewhere
 
 
 def test_no_other_cluster_is_ever_taken_for_it(fake: FakeApi) -> None:
     other = FakeApi()
     try:
         run = KnownConnections()
-        run.declares({}, props(other))
+        run.record_declared({}, props(other))
         goes = props(fake)
-        assert run.with_newest(goes) == goes
+        assert run.with_working_connection(goes) == goes
     finally:
         other.close()

@@ -505,7 +505,7 @@ def test_sentinels_that_another_instance_has_still_are_not_deleted(fake: FakeApi
     stack = OWNER.rpartition("/")[0]
 
     def refusals(*instances: str, watched: str) -> list[str]:
-        declared = props(fake, owner=stack, instances=list(instances), watched={"cache": watched})
+        declared = props(fake, owner=stack, instances=list(instances), sentinel_owners={"cache": watched})
         return [one.reason for one in NamespaceProvider().check({}, declared).failures]
 
     (refused,) = refusals("cache", watched="sessions")

@@ -12,7 +12,7 @@ from valkeyctl.operations.preflight.immutable import ChangeRefused
 from valkeyctl.providers import base, preflight
 from valkeyctl.providers.password import PasswordProvider
 from valkeyctl.providers.preflight import PreflightProvider
-from valkeyctl.providers.replace_guard import Urns
+from valkeyctl.providers.replace_guard import KnownUrns
 from valkeyctl.providers.slots import SlotAssignmentProvider
 
 FORMER = "urn:pulumi:prod::shop::valkey:index:Cluster$pulumi-python:dynamic/valkey:SlotAssignment::sessions"
@@ -24,7 +24,7 @@ PULUMIS = {"manager": "pulumi-kubernetes-0a1b2c3d", "operation": "Apply", "field
 @pytest.fixture
 def as_urn(monkeypatch: pytest.MonkeyPatch) -> Callable[[str], None]:
     """A run of its own; tells whose methods are called next."""
-    urns = Urns()
+    urns = KnownUrns()
     for module in (base, preflight):
         monkeypatch.setattr(module, "urns", urns)
 

@@ -5,26 +5,32 @@ from tests.unit.settings.bad import Bad
 from tests.unit.settings.bad import bad as _bad
 from tests.unit.settings.bad_datasets import BAD_DATASETS
 
-QUANTITY = "not a quantity; written like 100m, 0.5, 128Mi, 1Gi"
-NAME = "a name has small letters, digits, hyphens and dots, at most 253, a letter or a digit first and last"
-KEY = "a key of a Secret has letters, digits, hyphens, dots and underscores, at most 253"
-MEMORY = "not a memory value of the server; written like 100mb, 1gb, 1048576"
-BUFFER = 'must be "<class> <hard limit> <soft limit> <soft seconds>", like "replica 256mb 64mb 60"'
-SAVE = 'must be pairs of seconds and changes, like "900 1 300 10", or "" for no snapshots'
+QUANTITY = "must be a Kubernetes quantity, such as 100m, 0.5, 128Mi or 1Gi"
+NAME = (
+    "must be a DNS subdomain name: at most 253 lowercase letters, digits, hyphens and dots, starting and ending with "
+    "a letter or digit"
+)
+KEY = "must be a valid Secret key: at most 253 letters, digits, hyphens, dots and underscores"
+MEMORY = "must be a Valkey memory value, such as 100mb, 1gb or 1048576"
+BUFFER = 'must be "<class> <hard limit> <soft limit> <soft seconds>", such as "replica 256mb 64mb 60"'
+SAVE = 'must be pairs of seconds and changes, such as "900 1 300 10", or "" to disable RDB snapshots'
 POLICIES = (
     "volatile-lru, volatile-lfu, volatile-random, volatile-ttl, allkeys-lru, allkeys-lfu, allkeys-random, noeviction"
 )
-FEW = "a cluster of fewer than 3 shards can't fail over; set allowFewShards: true to have it for development"
+FEW = "a cluster with fewer than 3 shards cannot fail over; set allowFewShards: true to allow it for development"
 VERSIONS = "9.1 (9.1.2), 8.1 (8.1.8)"
 THIRDS = {"0": "0-5460", "1": "5461-10922", "2": "10923-16383"}
 VOLUME = {"size": "1Gi"}
-ANY_KEY = f"unknown key; known here: {', '.join(sorted(keys_of('cluster')))}"
-DEFAULTS = "must be a mapping; `{}` is an instance with all defaults"
+ANY_KEY = f"unknown key; valid keys: {', '.join(sorted(keys_of('cluster')))}"
+DEFAULTS = "must be a map; use `{}` for an instance with all defaults"
 ARCHITECTURES = (
-    "must be cluster, failover, replica; failover has Sentinels, and a single server is replica with `replicas: 0`"
+    "must be cluster, failover, replica; use failover for Sentinels, or replica with `replicas: 0` for a single server"
 )
-LABEL = "a label is written like disk or example.com/disk, with at most 63 characters after the slash"
-VALUE = "a value has letters, digits, hyphens, dots and underscores, at most 63, a letter or digit at both ends"
+LABEL = "must be a label key, such as disk or example.com/disk, with at most 63 characters after the slash"
+VALUE = (
+    "must be a label value: at most 63 letters, digits, hyphens, dots and underscores, starting and ending with a "
+    "letter or digit"
+)
 
 BAD: dict[str, Bad] = {
     # Keys and types.
@@ -35,7 +41,7 @@ BAD: dict[str, Bad] = {
     "unknown key far from any": _bad({"xyz": 1}, f".xyz = 1: {ANY_KEY}"),
     "unknown key further down": _bad(
         {"persistence": {"size": "1Gi", "class": "fast"}},
-        '.persistence.class = "fast": unknown key; known here: reclaimPolicy, size, storageClassName',
+        '.persistence.class = "fast": unknown key; valid keys: reclaimPolicy, size, storageClassName',
     ),
     "key from Kubernetes": _bad(
         {"persistence": {"size": "1Gi", "storageClass": "fast"}},
@@ -45,14 +51,14 @@ BAD: dict[str, Bad] = {
     "no mapping": _bad("three shards", f' = "three shards": {DEFAULTS}'),
     "nothing": _bad(None, f" = null: {DEFAULTS}"),
     "a list": _bad([1, 2], f" = […]: {DEFAULTS}"),
-    "text for a number": _bad({"shards": "3"}, '.shards = "3": must be a whole number'),
-    "fraction for a number": _bad({"shards": 3.5}, ".shards = 3.5: must be a whole number"),
-    "boolean for a number": _bad({"replicas": True}, ".replicas = true: must be a whole number"),
+    "text for a number": _bad({"shards": "3"}, '.shards = "3": must be an integer'),
+    "fraction for a number": _bad({"shards": 3.5}, ".shards = 3.5: must be an integer"),
+    "boolean for a number": _bad({"replicas": True}, ".replicas = true: must be an integer"),
     "number for a boolean": _bad({"allowFewShards": 1}, ".allowFewShards = 1: must be true or false"),
     "text for a boolean": _bad({"allowFewShards": "yes"}, '.allowFewShards = "yes": must be true or false'),
     "several at once, sorted": _bad(
         {"shards": 0, "replicas": -1, "persistence": {}, "image": "valkey"},
-        '.image = "valkey": names no tag and no digest, so it would mean another version tomorrow; write valkey:9.1.2',
+        '.image = "valkey": must have a tag or digest to pin the version, such as valkey:9.1.2',
         ".persistence.size: is required",
         ".replicas = -1: a shard has 0 to 5 replicas",
         ".shards = 0: a cluster has 3 to 128 shards",
@@ -68,26 +74,27 @@ BAD: dict[str, Bad] = {
     # What isn't there yet, and what is in its place.
     "a key that no instance has yet": _bad(
         {"users": [{"name": "app"}]},
-        ".users = (hidden): isn't available yet; all clients sign in with the one password, see `auth`",
+        ".users = (hidden): is not supported yet; all clients authenticate with the same password, see `auth`",
     ),
     "several that no instance has yet": _bad(
         {"affinity": {}, "service": {"type": "LoadBalancer"}},
-        ".affinity = {}: isn't available yet; Pods are spread by themselves, over the nodes that `nodeSelector` names",
-        ".service = {…}: isn't available yet; beside the Services that there are, make your own for the Pods' labels",
+        ".affinity = {}: is not supported yet; Pods are spread automatically across the nodes that match "
+        "`nodeSelector`",
+        ".service = {…}: is not supported yet; create an additional Service that selects the Pods' labels",
     ),
     # Nodes and registries.
     "labels of nodes as a list": _bad(
-        {"nodeSelector": ["ssd"]}, ".nodeSelector = […]: must be a mapping from label to value, like {disk: ssd}"
+        {"nodeSelector": ["ssd"]}, ".nodeSelector = […]: must be a map from label to value, such as {disk: ssd}"
     ),
     "labels that no node can have": _bad(
         {"nodeSelector": {"my disk": "ssd", "disk": "-", "fast": True}},
         f'.nodeSelector.disk = "-": {VALUE}',
-        '.nodeSelector.fast = true: must be text; write "true", in quotes',
+        '.nodeSelector.fast = true: must be a string; write "true" in quotes',
         f'.nodeSelector["my disk"] = "ssd": {LABEL}',
     ),
     "a toleration alone": _bad(
         {"tolerations": {"key": "dedicated"}},
-        ".tolerations = {…}: must be a list, like [{key: dedicated, value: valkey}]",
+        ".tolerations = {…}: must be a list, such as [{key: dedicated, value: valkey}]",
     ),
     "tolerations of no taint": _bad(
         {"tolerations": [{"key": "a", "effect": "NoShedule"}, {"key": "a b"}, {"key": "a", "operator": "Is"}]},
@@ -98,28 +105,28 @@ BAD: dict[str, Bad] = {
     ),
     "tolerations that contradict themselves": _bad(
         {"tolerations": [{"key": "a", "operator": "Exists", "value": "b"}, {"value": "b"}]},
-        '.tolerations[0].value = "b": operator: Exists takes any value; remove one of the two',
-        ".tolerations[1] = {…}: names no taint: write its key, or operator: Exists for every taint",
+        '.tolerations[0].value = "b": must be empty with operator: Exists, which matches any value; remove one of them',
+        ".tolerations[1] = {…}: has no key; set key, or operator: Exists to tolerate every taint",
     ),
     "a time on nodes that evict nobody": _bad(
         {"tolerations": [{"key": "a", "effect": "NoSchedule", "tolerationSeconds": 9}]},
         ".tolerations[0].tolerationSeconds = 9: only effect: NoExecute takes Pods off a node; write that, or remove "
         "this",
     ),
-    "priority as a number": _bad({"priorityClassName": 1000}, ".priorityClassName = 1000: must be text"),
+    "priority as a number": _bad({"priorityClassName": 1000}, ".priorityClassName = 1000: must be a string"),
     "Secrets of a registry as a Pod has them": _bad(
         {"imagePullSecrets": [{"name": "registry"}]},
-        ".imagePullSecrets[0] = (hidden): must be the name alone: `- registry`, not `- name: registry`",
+        ".imagePullSecrets[0] = (hidden): must be a plain name: `- registry`, not `- name: registry`",
     ),
     "a Secret of a registry named twice": _bad(
-        {"imagePullSecrets": ["registry", "registry"]}, ".imagePullSecrets[1] = (hidden): is named twice"
+        {"imagePullSecrets": ["registry", "registry"]}, ".imagePullSecrets[1] = (hidden): is listed twice"
     ),
     "a timeout of the server's": _bad(
         {"timeout": 600},
-        ".timeout = 600: is a setting of the server: write it below `config`; the instance's own is timeoutSeconds",
+        ".timeout = 600: is a valkey.conf setting; move it under `config`, or use the instance key timeoutSeconds",
     ),
     "an owned setting in the wrong place": _bad(
-        {"port": 7000}, ".port = 7000: is set by the component: clients, peers and probes rely on it"
+        {"port": 7000}, ".port = 7000: is reserved: clients, peers and probes depend on the listening addresses"
     ),
     # SlotAssignment.
     "unknown architecture": _bad(
@@ -141,40 +148,42 @@ BAD: dict[str, Bad] = {
     "places to spread over": _bad({"spreadPrimaries": "zone"}, '.spreadPrimaries = "zone": must be true or false'),
     "primaries as a list": _bad(
         {"primaries": [1]},
-        '.primaries = […]: must be a mapping from shard to the ordinal of its primary, like {"0": 1}',
+        '.primaries = […]: must be a map from shard to the ordinal of its primary, such as {"0": 1}',
     ),
     "primaries of a named shard": _bad(
-        {"primaries": {"s0": 1}}, ".primaries.s0 = 1: a shard is named by its number, counted from 0"
+        {"primaries": {"s0": 1}}, ".primaries.s0 = 1: the key must be a shard number, starting at 0"
     ),
     "primaries named by their Pods": _bad(
         {"primaries": {"0": "sessions-s0-1"}},
-        '.primaries.0 = "sessions-s0-1": a member is named by its ordinal, counted from 0',
+        '.primaries.0 = "sessions-s0-1": must be a Pod ordinal, starting at 0',
     ),
     "a primary of no shard": _bad(
-        {"primaries": {"3": 0}}, ".primaries.3 = 0: there is no such shard: 3 shards are 0 to 2"
+        {"primaries": {"3": 0}}, ".primaries.3 = 0: no such shard; the 3 shards are numbered 0 to 2"
     ),
     "a primary beyond the replicas": _bad(
-        {"primaries": {"0": 2}}, ".primaries.0 = 2: there is no such member: the ordinals are 0 to 1"
+        {"primaries": {"0": 2}}, ".primaries.0 = 2: no such member; the ordinal must be 0 to 1"
     ),
     "a roll of no shard": _bad(
         {"rollout": {"maxParallelShards": 0}}, ".rollout.maxParallelShards = 0: must be 1 to 128"
     ),
     "a restart for nothing": _bad(
-        {"restart": " "}, '.restart = " ": must be a text of at most 253 characters, like a date or a ticket'
+        {"restart": " "},
+        '.restart = " ": must be a non-empty string of at most 253 characters, such as a date or a ticket ID',
     ),
     "a restart by yes": _bad(
-        {"restart": True}, ".restart = true: must be a text of at most 253 characters, like a date or a ticket"
+        {"restart": True},
+        ".restart = true: must be a non-empty string of at most 253 characters, such as a date or a ticket ID",
     ),
     "slots as text": _bad(
         {"slots": "0-16383"},
-        '.slots = "0-16383": must be a mapping from shard to slots, like '
+        '.slots = "0-16383": must be a map from shard to slots, such as '
         '{"0": "0-5460", "1": "5461-10922", "2": "10923-16383"}',
     ),
     "slots of a named shard": _bad(
-        {"slots": {**THIRDS, "s0": "1"}}, '.slots.s0 = "1": a shard is named by its number, counted from 0'
+        {"slots": {**THIRDS, "s0": "1"}}, '.slots.s0 = "1": the key must be a shard number, starting at 0'
     ),
     "slots as a list": _bad(
-        {"slots": {**THIRDS, "0": ["0-5460"]}}, '.slots.0 = […]: must be text with slots, like "0-5460,7000"'
+        {"slots": {**THIRDS, "0": ["0-5460"]}}, '.slots.0 = […]: must be a string of slot ranges, such as "0-5460,7000"'
     ),
     "slots that are none": _bad(
         {"slots": {**THIRDS, "1": "a-b"}},
@@ -189,31 +198,32 @@ BAD: dict[str, Bad] = {
     ),
     "a gap": _bad(
         {"slots": {**THIRDS, "1": "5461-10000"}},
-        ".slots = {…}: every slot from 0 to 16383 is named once: slots 10001-10922 are not assigned",
+        ".slots = {…}: must assign every slot from 0 to 16383 exactly once: slots 10001-10922 are not assigned",
     ),
     "an overlap": _bad(
         {"slots": {**THIRDS, "1": "5460-10922"}},
-        ".slots = {…}: every slot from 0 to 16383 is named once: shard 1 overlaps another shard in slots 5460",
+        ".slots = {…}: must assign every slot from 0 to 16383 exactly once: shard 1 overlaps another shard in slots "
+        "5460",
     ),
     "a shard without slots": _bad(
-        {"slots": {"0": "0-5460", "2": "5461-16383"}}, ".slots = {…}: says nothing of shard 1"
+        {"slots": {"0": "0-5460", "2": "5461-16383"}}, ".slots = {…}: has no entry for shard 1"
     ),
     "slots of a shard too many": _bad(
-        {"slots": {**THIRDS, "3": "5"}}, '.slots.3 = "5": there is no such shard: 3 shards are 0 to 2'
+        {"slots": {**THIRDS, "3": "5"}}, '.slots.3 = "5": no such shard; the 3 shards are numbered 0 to 2'
     ),
     # Image and version.
-    "version as a number": _bad({"version": 9.1}, '.version = 9.1: must be text; write "9.1", in quotes'),
+    "version as a number": _bad({"version": 9.1}, '.version = 9.1: must be a string; write "9.1" in quotes'),
     "unknown version": _bad(
         {"version": "7.2"},
-        f'.version = "7.2": not a version that is known here: {VERSIONS} (another one can be named by its image)',
+        f'.version = "7.2": unknown version; supported versions: {VERSIONS} (use `image` for any other version)',
     ),
     "release of an unknown line": _bad(
         {"version": "9.0.1"},
-        f'.version = "9.0.1": not a version that is known here: {VERSIONS} (write `image: valkey/valkey:9.0.1`)',
+        f'.version = "9.0.1": unknown version; supported versions: {VERSIONS} (use `image: valkey/valkey:9.0.1`)',
     ),
     "version and image": _bad(
         {"version": "9.1", "image": "valkey/valkey:9.1.2"},
-        '.version = "9.1": image says which version is run; remove one of the two',
+        '.version = "9.1": image and version are mutually exclusive; remove one',
     ),
     "image without tag": _bad(
         {"image": "mirror.example:5000/valkey"},
@@ -221,46 +231,47 @@ BAD: dict[str, Bad] = {
         "write mirror.example:5000/valkey:9.1.2",
     ),
     "no image reference": _bad(
-        {"image": "Valkey 9.1"}, '.image = "Valkey 9.1": not an image reference; written like valkey/valkey:9.1.2'
+        {"image": "Valkey 9.1"}, '.image = "Valkey 9.1": must be an image reference, such as valkey/valkey:9.1.2'
     ),
     "image too old": _bad(
         {"image": "redis:6.2.1"},
-        f""".image = "redis:6.2.1": Valkey before 8.0 isn't supported; the versions are {VERSIONS}""",
+        f""".image = "redis:6.2.1": Valkey before 8.0 is not supported; supported versions: {VERSIONS}""",
     ),
     # Settings of the server.
-    "config as text": _bad({"config": "hz 10"}, '.config = "hz 10": must be a mapping of the server\'s settings'),
+    "config as text": _bad(
+        {"config": "hz 10"}, '.config = "hz 10": must be a map with the keys the server\'s settings'
+    ),
     "owned setting": _bad(
         {"config": {"cluster-enabled": "no"}},
-        '.config.cluster-enabled = "no": is set by the component: it makes the instance a cluster',
+        '.config.cluster-enabled = "no": is reserved: cluster mode is determined by `architecture`',
     ),
     "owned by pattern": _bad(
         {"config": {"cluster-announce-ip": "10.0.0.1"}},
-        '.config.cluster-announce-ip = "10.0.0.1": is set by the component: each Pod announces its own name and '
-        "address",
+        '.config.cluster-announce-ip = "10.0.0.1": is reserved: each Pod announces its own name and address',
     ),
     "port": _bad(
         {"config": {"port": 7000}},
-        '.config.port = "7000": is set by the component: clients, peers and probes rely on it',
+        '.config.port = "7000": is reserved: clients, peers and probes depend on the listening addresses',
     ),
     "TLS by settings": _bad(
         {"config": {"tls-port": 6380, "tls-auth-clients": True}},
-        ".config.tls-auth-clients = (hidden): does nothing without tls, which stands beside config",
-        '.config.tls-port = "6380": is set by the component: write tls beside config',
+        ".config.tls-auth-clients = (hidden): has no effect without TLS; set the instance key tls",
+        '.config.tls-port = "6380": is reserved: use the instance key `tls`',
     ),
     "TLS without certificates": _bad({"tls": {}}, ".tls.secretName: is required"),
     "password": _bad(
         {"config": {"requirepass": "hunter2"}},
-        ".config.requirepass = (hidden): is set by the component: a password never stands in a stack config; name a "
+        ".config.requirepass = (hidden): is reserved: a password never stands in a stack config; name a "
         "Secret under auth",
     ),
     "password under its old name": _bad(
         {"config": {"masterauth": "hunter2"}},
-        ".config.masterauth = (hidden): is set by the component: a password never stands in a stack config; name a "
+        ".config.masterauth = (hidden): is reserved: a password never stands in a stack config; name a "
         "Secret under auth",
     ),
     "directive": _bad(
         {"config": {"rename-command": "FLUSHALL x"}},
-        '.config.rename-command = "FLUSHALL x": is set by the component: probes and `pulumi up` need the commands '
+        '.config.rename-command = "FLUSHALL x": is reserved: probes and `pulumi up` need the commands '
         "under their names",
     ),
     "typo in a setting": _bad(
@@ -279,41 +290,43 @@ BAD: dict[str, Bad] = {
         {"version": "8.1", "migration": {"method": "atomic"}},
         '.migration.method = "atomic": servers before 9.0 can\'t move slots by themselves; leave it out, or say auto',
     ),
-    "old name": _bad({"config": {"slave-priority": 1}}, '.config.slave-priority = "1": call it replica-priority'),
+    "old name": _bad(
+        {"config": {"slave-priority": 1}}, '.config.slave-priority = "1": is a legacy name; use replica-priority'
+    ),
     "word that isn't one of them": _bad(
         {"config": {"maxmemory-policy": "allkeys-lur"}},
         f'.config.maxmemory-policy = "allkeys-lur": must be one of {POLICIES}, did you mean allkeys-lru?',
     ),
     "number out of range": _bad({"config": {"io-threads": 500}}, '.config.io-threads = "500": must be 1 to 256'),
     "number below its range": _bad({"config": {"maxclients": 0}}, '.config.maxclients = "0": must be at least 1'),
-    "text for a server's number": _bad({"config": {"hz": "fast"}}, '.config.hz = "fast": must be a whole number'),
+    "text for a server's number": _bad({"config": {"hz": "fast"}}, '.config.hz = "fast": must be an integer'),
     "text for a server's boolean": _bad(
         {"config": {"activerehashing": "maybe"}}, '.config.activerehashing = "maybe": must be true or false'
     ),
     "memory with a unit of Kubernetes": _bad(
         {"config": {"repl-backlog-size": "16Mi"}},
-        f'.config.repl-backlog-size = "16Mi": {MEMORY} (the server has no Mi and Gi: mb and gb are powers of 1024)',
+        f'.config.repl-backlog-size = "16Mi": {MEMORY} (Valkey has no Mi or Gi; mb and gb are powers of 1024)',
     ),
     "memory that is none": _bad(
         {"config": {"maxmemory-clients": "much"}}, f'.config.maxmemory-clients = "much": {MEMORY}'
     ),
     "line break": _bad(
         {"config": {"maxmemory-policy": "noeviction\nport 1"}},
-        '.config.maxmemory-policy = "noeviction\\nport 1": has a line break or another control character',
+        '.config.maxmemory-policy = "noeviction\\nport 1": must not contain a line break or another control character',
     ),
     "mapping for a value": _bad(
         {"config": {"save": {"900": 1}}},
-        ".config.save = {…}: must be text, a whole number, true or false, or a list of texts",
+        ".config.save = {…}: must be a string, an integer, a boolean or a list of strings",
     ),
     "fraction for a value": _bad(
-        {"config": {"hz": 1.5}}, ".config.hz = 1.5: must be text, a whole number, true or false, or a list of texts"
+        {"config": {"hz": 1.5}}, ".config.hz = 1.5: must be a string, an integer, a boolean or a list of strings"
     ),
     "snapshots without pairs": _bad(
         {"persistence": VOLUME, "config": {"save": "900"}}, f'.config.save = "900": {SAVE}'
     ),
     "snapshots with something else": _bad(
         {"persistence": VOLUME, "config": {"save": ["900 1", "300 10\tx"]}},
-        ".config.save = […]: has a line break or another control character",
+        ".config.save = […]: must not contain a line break or another control character",
     ),
     "buffer limit of an unknown class": _bad(
         {"config": {"client-output-buffer-limit": "replicas 256mb 64mb 60"}},
@@ -326,11 +339,11 @@ BAD: dict[str, Bad] = {
     ),
     "events that there are not": _bad(
         {"config": {"notify-keyspace-events": "KEA!"}},
-        '.config.notify-keyspace-events = "KEA!": must be letters out of Ag$lshzxeKEtmdn',
+        '.config.notify-keyspace-events = "KEA!": must contain only the characters Ag$lshzxeKEtmdn',
     ),
     "percentile above 100": _bad(
         {"config": {"latency-tracking-info-percentiles": "50 101"}},
-        '.config.latency-tracking-info-percentiles = "50 101": must be percentiles from 0 to 100, like "50 99 99.9"',
+        '.config.latency-tracking-info-percentiles = "50 101": must be percentiles from 0 to 100, such as "50 99 99.9"',
     ),
     "node timeout too short": _bad(
         {"config": {"cluster-node-timeout": 100}},
@@ -338,13 +351,13 @@ BAD: dict[str, Bad] = {
     ),
     "more copies than there are": _bad(
         {"config": {"min-replicas-to-write": 2}},
-        '.config.min-replicas-to-write = "2": no write would ever be accepted: each primary has 1 replica',
+        '.config.min-replicas-to-write = "2": would reject every write, because each primary has 1 replica',
     ),
     # Memory and resources.
     "maxmemory above the limit": _bad(
         {"resources": {"limits": {"memory": "128Mi"}}, "config": {"maxmemory": "1gb"}},
         '.config.maxmemory = "1gb": must be below the memory limit; the limit is 128Mi, and without a word maxmemory '
-        "is 75 % of it",
+        "is 75% of the limit",
     ),
     "maxmemory without its unit": _bad(
         {"config": {"maxmemory": 200}}, '.config.maxmemory = "200": 200 bytes; did you mean 200mb?'
@@ -359,32 +372,32 @@ BAD: dict[str, Bad] = {
     ),
     "more memory than there is": _bad(
         {"resources": {"limits": {"memory": "256E"}}},
-        '.resources.limits.memory = "256E": more than there is',
+        '.resources.limits.memory = "256E": is too large',
     ),
     "maxmemory without bound": _bad(
         {"persistence": VOLUME, "config": {"maxmemory": 0}},
-        '.config.maxmemory = "0": 0 means no bound, which ends in an out-of-memory kill; the limit is 256Mi, and '
-        "without a word maxmemory is 60 % of it",
+        '.config.maxmemory = "0": 0 means unlimited, so the server would be OOM-killed; the limit is 256Mi, and '
+        "without a word maxmemory is 60% of the limit",
     ),
     "request above the limit": _bad(
         {"resources": {"requests": {"memory": "256Mi", "cpu": 2}, "limits": {"memory": "128Mi", "cpu": "1500m"}}},
-        '.resources.requests.cpu = "2": more than the limit, 1500m',
-        '.resources.requests.memory = "256Mi": more than the limit, 128Mi',
+        '.resources.requests.cpu = "2": must not exceed the limit of 1500m',
+        '.resources.requests.memory = "256Mi": must not exceed the limit of 128Mi',
     ),
     "limit that no server lives in": _bad(
         {"resources": {"limits": {"memory": "1Mi"}}}, '.resources.limits.memory = "1Mi": a server needs at least 32Mi'
     ),
     "thousandths of a byte": _bad(
         {"resources": {"requests": {"memory": "128m"}}},
-        '.resources.requests.memory = "128m": less than one byte; m means a thousandth, did you mean 128Mi?',
+        '.resources.requests.memory = "128m": less than one byte; m means milli, did you mean 128Mi?',
     ),
     "memory with a unit that is none": _bad(
         {"resources": {"limits": {"memory": "128MB"}}}, f'.resources.limits.memory = "128MB": {QUANTITY}'
     ),
-    "no CPU": _bad({"resources": {"requests": {"cpu": 0}}}, ".resources.requests.cpu = 0: must be more than 0"),
+    "no CPU": _bad({"resources": {"requests": {"cpu": 0}}}, ".resources.requests.cpu = 0: must be greater than 0"),
     "CPU as a boolean": _bad(
         {"resources": {"requests": {"cpu": True}}},
-        ".resources.requests.cpu = true: must be an amount of CPU, like 100m or 0.5",
+        ".resources.requests.cpu = true: must be a CPU quantity, such as 100m or 0.5",
     ),
     "negative CPU": _bad({"resources": {"requests": {"cpu": "-1"}}}, f'.resources.requests.cpu = "-1": {QUANTITY}'),
     "resource that there is not": _bad(
@@ -400,7 +413,7 @@ BAD: dict[str, Bad] = {
         {"persistence": {"size": 1}}, ".persistence.size = 1: 1 byte; did you mean 1Gi?"
     ),
     "size of a wrong unit": _bad(
-        {"persistence": {"size": "20k"}}, '.persistence.size = "20k": 20000 bytes; the least that is taken is 1Mi'
+        {"persistence": {"size": "20k"}}, '.persistence.size = "20k": 20000 bytes; the minimum is 1Mi'
     ),
     "memory without a unit": _bad(
         {"resources": {"requests": {"memory": "4"}}}, '.resources.requests.memory = "4": 4 bytes; did you mean 4Gi?'
@@ -413,17 +426,17 @@ BAD: dict[str, Bad] = {
         {"persistence": {"size": 512}}, ".persistence.size = 512: 512 bytes; did you mean 512Gi?"
     ),
     "size in place of the volume": _bad(
-        {"persistence": "10Gi"}, '.persistence = "10Gi": must be a mapping: write {size: 10Gi}'
+        {"persistence": "10Gi"}, '.persistence = "10Gi": must be a map; write {size: 10Gi}'
     ),
-    "a volume of any size": _bad({"persistence": True}, ".persistence = true: must be a mapping: write {size: …}"),
+    "a volume of any size": _bad({"persistence": True}, ".persistence = true: must be a map; write {size: …}"),
     "memory in place of requests and limits": _bad(
-        {"resources": {"memory": "1Gi"}}, '.resources.memory = "1Gi": unknown key; known here: limits, requests'
+        {"resources": {"memory": "1Gi"}}, '.resources.memory = "1Gi": unknown key; valid keys: limits, requests'
     ),
     "memory in place of resources": _bad(
-        {"resources": "1Gi"}, '.resources = "1Gi": must be a mapping of requests, limits'
+        {"resources": "1Gi"}, '.resources = "1Gi": must be a map with the keys requests, limits'
     ),
     "size as a list": _bad(
-        {"persistence": {"size": ["1Gi"]}}, ".persistence.size = […]: must be an amount of bytes, like 128Mi or 1Gi"
+        {"persistence": {"size": ["1Gi"]}}, ".persistence.size = […]: must be a quantity of bytes, such as 128Mi or 1Gi"
     ),
     "policy in small letters": _bad(
         {"persistence": {"size": "1Gi", "reclaimPolicy": "retain"}},
@@ -435,21 +448,21 @@ BAD: dict[str, Bad] = {
     ),
     "append-only file without a volume": _bad(
         {"config": {"appendonly": True}},
-        '.config.appendonly = "yes": there is no volume to keep the file on; declare persistence',
+        '.config.appendonly = "yes": requires a volume for the AOF; set persistence',
     ),
     "snapshots without a volume": _bad(
         {"config": {"save": "900 1"}},
-        '.config.save = "900 1": there is no volume to keep snapshots on; declare persistence',
+        '.config.save = "900 1": requires a volume for the RDB file; set persistence',
     ),
     # Authentication: no value is shown, it may be a password.
     "password in the stack config": _bad(
         {"auth": {"password": "hunter2"}}, ".auth.password = (hidden): unknown key, did you mean passwordSecret?"
     ),
     "password in place of a Secret": _bad(
-        {"auth": {"passwordSecret": "hunter2"}}, ".auth.passwordSecret = (hidden): must be a mapping: write {name: …}"
+        {"auth": {"passwordSecret": "hunter2"}}, ".auth.passwordSecret = (hidden): must be a map; write {name: …}"
     ),
     "password in place of everything": _bad(
-        {"auth": "hunter2"}, ".auth = (hidden): must be a mapping of passwordSecret"
+        {"auth": "hunter2"}, ".auth = (hidden): must be a map with the keys passwordSecret"
     ),
     "Secret without a name": _bad({"auth": {"passwordSecret": {"key": "x"}}}, ".auth.passwordSecret.name: is required"),
     "Secret that can't exist": _bad(
@@ -467,12 +480,11 @@ BAD: dict[str, Bad] = {
     # The agent.
     "agent's image without tag": _bad(
         {"agent": {"image": "python"}},
-        '.agent.image = "python": names no tag and no digest, so it would mean another version tomorrow; write '
-        "python:3.13-slim",
+        '.agent.image = "python": must have a tag or digest to pin the version, such as python:3.13-slim',
     ),
     "agent's image that is none": _bad(
         {"agent": {"image": "Python 3"}},
-        '.agent.image = "Python 3": not an image reference; written like python:3.13-slim',
+        '.agent.image = "Python 3": must be an image reference, such as python:3.13-slim',
     ),
     "limit that no agent lives in": _bad(
         {"agent": {"resources": {"limits": {"memory": "32Mi"}}}},
@@ -480,11 +492,11 @@ BAD: dict[str, Bad] = {
     ),
     "agent's request above its limit": _bad(
         {"agent": {"resources": {"requests": {"cpu": 1}, "limits": {"cpu": "500m"}}}},
-        '.agent.resources.requests.cpu = "1": more than the limit, 500m',
+        '.agent.resources.requests.cpu = "1": must not exceed the limit of 500m',
     ),
-    "agent's log in another form": _bad({"agent": {"log": "yaml"}}, '.agent.log = "yaml": must be text or json'),
+    "agent's log in another form": _bad({"agent": {"log": "yaml"}}, '.agent.log = "yaml": must be a string or json'),
     "agent as an image": _bad(
-        {"agent": "python:3.13"}, '.agent = "python:3.13": must be a mapping of image, resources, heal, log'
+        {"agent": "python:3.13"}, '.agent = "python:3.13": must be a map with the keys image, resources, heal, log'
     ),
     "key that no agent has": _bad(
         {"agent": {"images": "python:3.13"}}, '.agent.images = "python:3.13": unknown key, did you mean image?'

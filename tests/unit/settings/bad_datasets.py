@@ -4,9 +4,9 @@ from typing import Any
 
 from tests.unit.settings.bad import Bad, bad
 
-NOT_OF_REPLICA = "is a key of architecture: {}, and this is architecture: replica"
-NOT_OF_FAILOVER = "is a key of architecture: {}, and this is architecture: failover"
-ODD = "must be odd, 3 to 9: a majority of the Sentinels decides"
+NOT_OF_REPLICA = "is supported only by architecture: {}, not by architecture: replica"
+NOT_OF_FAILOVER = "is supported only by architecture: {}, not by architecture: failover"
+ODD = "must be odd, 3 to 9, because a failover needs a majority of the Sentinels"
 
 
 def _replica(own: dict[str, Any], *lines: str) -> Bad:
@@ -35,44 +35,47 @@ BAD_DATASETS: dict[str, Bad] = {
     ),
     "cluster with a primary": bad(
         {"primary": 1},
-        ".primary = 1: is a key of architecture: failover and architecture: replica, and this is architecture: cluster",
+        ".primary = 1: is supported only by architecture: failover and architecture: replica, not by architecture: "
+        "cluster",
     ),
     "snake case in a dataset": _replica(
         {"automatic_failover": True}, ".automatic_failover = true: unknown key, did you mean automaticFailover?"
     ),
     "a setting in the wrong place": _replica(
-        {"maxmemory": "100mb"}, '.maxmemory = "100mb": is a setting of the server: write it below `config`'
+        {"maxmemory": "100mb"}, '.maxmemory = "100mb": is a valkey.conf setting; move it under `config`'
     ),
     # Members.
-    "failover with too many": _failover({"replicas": 6}, ".replicas = 6: there are 0 to 5 replicas"),
-    "replica with too many": _replica({"replicas": 6}, ".replicas = 6: there are 0 to 5 replicas"),
-    "primary that is none": _replica({"primary": 2}, ".primary = 2: there is no such member: the ordinals are 0 to 1"),
+    "failover with too many": _failover({"replicas": 6}, ".replicas = 6: must be 0 to 5"),
+    "replica with too many": _replica({"replicas": 6}, ".replicas = 6: must be 0 to 5"),
+    "primary that is none": _replica({"primary": 2}, ".primary = 2: no such member; the ordinal must be 0 to 1"),
     "primary by its Pod": _replica(
-        {"primary": "sessions-s0-1"}, '.primary = "sessions-s0-1": a member is named by its ordinal, counted from 0'
+        {"primary": "sessions-s0-1"}, '.primary = "sessions-s0-1": must be a Pod ordinal, starting at 0'
     ),
     "handover to nobody": _failover(
-        {"handover": {"to": 3, "token": "a"}}, ".handover.to = 3: there is no such member: the ordinals are 0 to 2"
+        {"handover": {"to": 3, "token": "a"}}, ".handover.to = 3: no such member; the ordinal must be 0 to 2"
     ),
     "handover to somebody": _failover(
         {"handover": {"to": "best", "token": "a"}},
-        '.handover.to = "best": must be the ordinal of a member, counted from 0, or any',
+        '.handover.to = "best": must be a Pod ordinal, starting at 0, or any',
     ),
     "handover by a word": _replica(
         {"handover": "any"},
-        '.handover = "any": must be {to: any, token: …}, with an ordinal or any, and a new text for each handover',
+        '.handover = "any": must be {to: any, token: …}, with a Pod ordinal or any, and a new token for each '
+        "switchover",
     ),
     "handover without a token": _failover({"handover": {"to": "any"}}, ".handover.token: is required"),
     "handover of a single member": _replica(
         {"replicas": 0, "handover": {"token": "a"}},
-        '.handover = "a": there is nobody to hand the role over to',
+        '.handover = "a": a switchover requires at least one replica',
     ),
     "handover beside a primary": _replica(
         {"primary": 0, "handover": {"token": "a"}},
-        '.handover = "a": primary says where the role is to be; a handover away from there would be undone. Remove one',
+        '.handover = "a": handover and primary are mutually exclusive, because primary would undo the switchover; '
+        "remove one",
     ),
     "more replicas to write than there are": _replica(
         {"minReplicasToWrite": 2},
-        ".minReplicasToWrite = 2: no write would ever be accepted: each primary has 1 replica",
+        ".minReplicasToWrite = 2: would reject every write, because each primary has 1 replica",
     ),
     "no lag": _replica({"minReplicasMaxLagSeconds": 0}, ".minReplicasMaxLagSeconds = 0: must be 1 to 3600 seconds"),
     # Automatic failover.
@@ -93,7 +96,7 @@ BAD_DATASETS: dict[str, Bad] = {
     "quorum of more than there are": _sentinel({"quorum": 5}, ".quorum = 5: there are 3 Sentinels"),
     "quorum of a minority": _sentinel(
         {"replicas": 5, "quorum": 2},
-        ".quorum = 2: a majority of 5 is 3; set allowSmallQuorum: true to have fewer decide",
+        ".quorum = 2: a majority of 5 is 3; set allowSmallQuorum: true to allow a smaller quorum",
     ),
     "down at once": _sentinel(
         {"downAfterMilliseconds": 100}, ".downAfterMilliseconds = 100: must be 500 to 600000 milliseconds"
@@ -103,12 +106,12 @@ BAD_DATASETS: dict[str, Bad] = {
     ),
     "Sentinels of others and of its own": _sentinel(
         {"reference": {"name": "shared"}, "replicas": 5, "resources": {}},
-        ".replicas = 5: belongs to the set's own Pods, which shared declares; write it there",
-        ".resources = {…}: belongs to the set's own Pods, which shared declares; write it there",
+        ".replicas = 5: configures the Sentinel Pods, which belong to shared; set it there",
+        ".resources = {…}: configures the Sentinel Pods, which belong to shared; set it there",
     ),
     "reference without a name": _sentinel({"reference": {}}, ".reference.name: is required"),
     "reference by a name alone": _sentinel(
-        {"reference": "orders"}, '.reference = "orders": must be a mapping: write {name: orders}'
+        {"reference": "orders"}, '.reference = "orders": must be a map; write {name: orders}'
     ),
     "reference to an address": _sentinel(
         {"reference": {"name": "10.0.0.1"}},
@@ -121,17 +124,15 @@ BAD_DATASETS: dict[str, Bad] = {
     # Settings of the server.
     "cluster's setting in a dataset": _replica(
         {"config": {"cluster-node-timeout": 3000}},
-        '.config.cluster-node-timeout = "3000": is set by the component: it is a cluster\'s; only `architecture: '
-        "cluster` has it",
+        '.config.cluster-node-timeout = "3000": is reserved: it is a cluster\'s; only `architecture: cluster` has it',
     ),
     "replicas to write under config": _failover(
         {"config": {"min-replicas-to-write": 1}},
-        '.config.min-replicas-to-write = "1": is set by the component: write minReplicasToWrite beside config',
+        '.config.min-replicas-to-write = "1": is reserved: use the instance key `minReplicasToWrite`',
     ),
     "priority under config": _failover(
         {"config": {"replica-priority": 10}},
-        '.config.replica-priority = "10": is set by the component: who is promoted is chosen by who has most of the '
-        "data",
+        '.config.replica-priority = "10": is reserved: who is promoted is chosen by who has most of the data',
     ),
     "Secret of the Sentinels' name": _failover(
         {"auth": {"passwordSecret": {"name": "sessions-sentinel"}}},

@@ -8,20 +8,23 @@ from typing import Any
 import pytest
 
 from components.args import validation
-from components.args.defaults import INSTANCES, keys_of
-from components.args.instance import NOT_YET
+from components.args.defaults import INSTANCE_MODELS, keys_of
+from components.args.instance import UNSUPPORTED_KEYS
 from settings import load, parse
 from tests.unit.settings.bad_configs import BAD, DEFAULTS
 from valkeyctl.providers.pulumi_compat import EXIT_ERROR_LOGGED
 
 PATH = "valkey:instances.sessions"
-NAME = "an instance's name is a DNS label: small letters, digits and hyphens, a letter first, no hyphen last"
-LONG = (
-    "an instance's name has at most 47 characters, this one has 48 "
-    "(its StatefulSets are called <instance>-s<n>, with at most 52)"
+NAME = (
+    "an instance name must be a DNS label: lowercase letters, digits and hyphens, starting with a letter and not "
+    "ending with a hyphen"
 )
-SPACE = "a namespace's name is a DNS label: small letters, digits and hyphens, at most 63"
-ALIKE = "its name and that of {} are too much alike: both have or can grow to have {}"
+LONG = (
+    "an instance name must have at most 47 characters, but has 48 "
+    "(StatefulSet names, <instance>-s<n>, are limited to 52)"
+)
+SPACE = "a namespace name must be a DNS label: at most 63 lowercase letters, digits and hyphens"
+ALIKE = "the name conflicts with instance {}: both reserve the object name {}"
 
 
 def told(instances: Any, kubernetes: Any = None, *, secret: frozenset[str] = frozenset(), **others: str) -> list[str]:
@@ -106,7 +109,7 @@ def test_names_that_do_not_collide(other: str) -> None:
     [
         ({"contxt": "x"}, '.contxt = "x": unknown key, did you mean context?'),
         ({"context": " "}, '.context = " ": must not be empty'),
-        ({"context": 3}, ".context = 3: must be text"),
+        ({"context": 3}, ".context = 3: must be a string"),
         (
             {"namespace": "My_Space"},
             f'.namespace = "My_Space": {SPACE}',
@@ -116,8 +119,8 @@ def test_names_that_do_not_collide(other: str) -> None:
             '.namespace = "' + "a" * 58 + f"…: {SPACE}",
         ),
         ({"transport": "tunnel"}, '.transport = "tunnel": must be portForward or direct'),
-        ({"kubeconfig": 1}, ".kubeconfig = (hidden): must be text"),
-        ("dev", ' = "dev": must be a mapping of context, namespace, kubeconfig, transport'),
+        ({"kubeconfig": 1}, ".kubeconfig = (hidden): must be a string"),
+        ("dev", ' = "dev": must be a map with the keys context, namespace, kubeconfig, transport'),
     ],
 )
 def test_kubernetes(kubernetes: Any, line: str) -> None:
@@ -140,7 +143,7 @@ def test_no_instance(instances: Any) -> None:
     (line,) = lines
     assert line == (
         "valkey:instances: no instance is declared; try `pulumi config set --path valkey:instances.sessions.shards 3`, "
-        "or `pulumi destroy` to delete all"
+        "or `pulumi destroy` to delete all instances"
     )
 
 
@@ -185,7 +188,7 @@ def test_nothing_at_all() -> None:
 
 def test_instances_that_are_no_mapping() -> None:
     problems, _ = parse({"valkey:instances": "sessions"})
-    assert problems == ['valkey:instances = "sessions": must be a mapping']
+    assert problems == ['valkey:instances = "sessions": must be a map']
 
 
 def test_keys_around_ours() -> None:
@@ -194,8 +197,8 @@ def test_keys_around_ours() -> None:
         **{"valkey:instance": "{}", "kubernetes:context": "dev", "kubernetes:foo": "bar", "aws:region": "eu-central-1"},
     )
     assert problems == [
-        "kubernetes:context: has no effect here; write valkey:kubernetes.context",
-        "kubernetes:foo: has no effect here; remove it",
+        "kubernetes:context: is ignored by this program; set valkey:kubernetes.context",
+        "kubernetes:foo: is ignored by this program; remove it",
         "valkey:instance: unknown key, did you mean instances?",
     ]
 
@@ -203,7 +206,7 @@ def test_keys_around_ours() -> None:
 def test_no_value_of_a_secret_key_is_shown() -> None:
     lines = told({"a": {"shards": 0, "image": "s3cret image"}}, secret=frozenset({"valkey:instances"}))
     assert lines == [
-        "valkey:instances.a.image = (hidden): not an image reference; written like valkey/valkey:9.1.2",
+        "valkey:instances.a.image = (hidden): must be an image reference, such as valkey/valkey:9.1.2",
         "valkey:instances.a.shards = (hidden): a cluster has 3 to 128 shards",
     ]
 
@@ -233,6 +236,6 @@ def test_what_isn_t_available_yet_is_said_before_anybody_tries() -> None:
     """And no longer once it is."""
     readme = (Path(__file__).parents[3] / "README.md").read_text()
     missing = readme.partition("*Not yet*")[2].partition("\n\n")[0]
-    for key in NOT_YET:
-        assert not any(key in keys_of(architecture) for architecture in INSTANCES)
+    for key in UNSUPPORTED_KEYS:
+        assert not any(key in keys_of(architecture) for architecture in INSTANCE_MODELS)
         assert f"`{key}`" in missing

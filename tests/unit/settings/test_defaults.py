@@ -7,7 +7,7 @@ import pytest
 
 from components import FailoverArgs, ReplicaArgs
 from components.args.cluster import ClusterArgs
-from components.args.defaults import InstanceArgs, keys_of, laid_over
+from components.args.defaults import InstanceArgs, keys_of, merge_defaults
 from settings import Settings, parse
 
 
@@ -75,11 +75,11 @@ def test_image_and_version_take_each_others_place(defaults: dict[str, Any], own:
 
 
 def test_null_takes_a_default_away_at_any_depth() -> None:
-    assert laid_over({"config": {"hz": 20, "save": ""}, "replicas": 2}, {"config": {"hz": None}, "replicas": None}) == {
-        "config": {"save": ""}
-    }
+    assert merge_defaults(
+        {"config": {"hz": 20, "save": ""}, "replicas": 2}, {"config": {"hz": None}, "replicas": None}
+    ) == {"config": {"save": ""}}
     # Where there is no default, it is what the instance says, for its validator to judge.
-    assert laid_over({}, {"config": None}) == {"config": None}
+    assert merge_defaults({}, {"config": None}) == {"config": None}
 
 
 def test_a_wrong_default_is_told_once_and_where_it_stands() -> None:
@@ -96,7 +96,7 @@ def test_a_wrong_default_is_told_once_and_where_it_stands() -> None:
     problems, _ = parsed(
         {"config": {"hz": "often"}}, {"a": {}, "b": {"config": {"io-threads": 2}}, "c": {"config": {"hz": 1}}}
     )
-    assert problems == ['valkey:defaults.config.hz = "often": must be a whole number']
+    assert problems == ['valkey:defaults.config.hz = "often": must be an integer']
 
 
 def test_what_only_both_together_make_wrong_is_told_where_the_instance_says_it() -> None:
@@ -108,9 +108,9 @@ def test_what_only_both_together_make_wrong_is_told_where_the_instance_says_it()
 @pytest.mark.parametrize(
     ("defaults", "line"),
     [
-        ("few", 'valkey:defaults = "few": must be a mapping'),
-        ([1], "valkey:defaults = […]: must be a mapping"),
-        ({"slots": {"0": "0-16383"}}, "valkey:defaults.slots = {…}: a layout belongs to one instance; write it there"),
+        ("few", 'valkey:defaults = "few": must be a map'),
+        ([1], "valkey:defaults = […]: must be a map"),
+        ({"slots": {"0": "0-16383"}}, "valkey:defaults.slots = {…}: cannot be a default; set it on each instance"),
     ],
 )
 def test_what_can_t_be_a_default(defaults: Any, line: str) -> None:
@@ -119,7 +119,7 @@ def test_what_can_t_be_a_default(defaults: Any, line: str) -> None:
 
 def test_no_value_of_secret_defaults_is_shown() -> None:
     problems, _ = parsed({"image": "s3cret image"}, {"a": {}}, frozenset({"valkey:defaults"}))
-    assert problems == ["valkey:defaults.image = (hidden): not an image reference; written like valkey/valkey:9.1.2"]
+    assert problems == ["valkey:defaults.image = (hidden): must be an image reference, such as valkey/valkey:9.1.2"]
 
 
 def test_protected_instances_are_told() -> None:
@@ -158,18 +158,18 @@ def test_without_the_defaults_architecture_an_instance_is_a_cluster() -> None:
     [
         (
             {"shards": 6},
-            "valkey:defaults.shards = 6: is a key of architecture: cluster, and this is architecture: replica",
+            "valkey:defaults.shards = 6: is supported only by architecture: cluster, not by architecture: replica",
         ),
         (
             {"config": {"cluster-node-timeout": 9000}},
             (
-                'valkey:defaults.config.cluster-node-timeout = "9000": is set by the component: it is a cluster\'s; '
+                'valkey:defaults.config.cluster-node-timeout = "9000": is reserved: it is a cluster\'s; '
                 "only `architecture: cluster` has it"
             ),
         ),
         (
             {"shrads": 6},
-            f"valkey:defaults.shrads = 6: unknown key; known here: {', '.join(sorted(keys_of('replica')))}",
+            f"valkey:defaults.shrads = 6: unknown key; valid keys: {', '.join(sorted(keys_of('replica')))}",
         ),
     ],
 )

@@ -14,7 +14,7 @@ import jsonschema
 import pytest
 import yaml
 
-from components.args.defaults import INSTANCES, OF_ONE_INSTANCE, keys_of
+from components.args.defaults import INSTANCE_MODELS, NOT_IN_DEFAULTS, keys_of
 from components.config.versions import SETTINGS
 from settings import parse
 from tests.unit.settings.bad_configs import BAD
@@ -242,8 +242,8 @@ INSTANCE: dict[str, Any] = SCHEMA["properties"]["config"]["properties"]["valkey:
 
 @pytest.mark.parametrize("key", INSTANCE["properties"])
 def test_null_takes_a_default_away_and_nothing_else(key: str) -> None:
-    of_it = {"architecture": next(one for one in INSTANCES if key in keys_of(one))}
-    if key not in OF_ONE_INSTANCE:
+    of_it = {"architecture": next(one for one in INSTANCE_MODELS if key in keys_of(one))}
+    if key not in NOT_IN_DEFAULTS:
         assert taken({**of_it, key: None}, {key: INSTANCE["properties"][key]["examples"][0]})
     # Where there is none, it is a value of some keys.
     taken({**of_it, key: None}, {})

@@ -159,7 +159,7 @@ def test_sentinels_of_another_program() -> None:
                 "a": {"architecture": "failover", "sentinel": {"reference": {"name": "b", "replicas": 3}}},
                 "b": {"architecture": "failover", "sentinel": {"replicas": 5}},
             },
-            "valkey:instances.a.sentinel.reference.replicas = 3: b has 5; leave it out, and it follows from there",
+            "valkey:instances.a.sentinel.reference.replicas = 3: b has 5 Sentinels; omit the key to use that number",
         ),
         (
             {
@@ -188,8 +188,9 @@ def test_sentinels_of_another_program() -> None:
         (
             {"a" * 44: {"architecture": "failover"}},
             (
-                f'valkey:instances.{"a" * 44} = "{"a" * 44}": who has Sentinels has a name of at most 43 characters, '
-                "this one has 44 (their StatefulSet is called <name>-sentinel, with at most 52)"
+                f'valkey:instances.{"a" * 44} = "{"a" * 44}": the name of an owner of Sentinels must have at most 43 '
+                "characters, "
+                "this one has 44 (the StatefulSet name, <name>-sentinel, is limited to 52)"
             ),
         ),
     ],

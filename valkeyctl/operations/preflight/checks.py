@@ -37,13 +37,13 @@ from valkeyctl.operations.preflight.immutable import (
     refuse_unsafe,
 )
 from valkeyctl.operations.preflight.storage import (
-    as_volumes_have_it,
     missing_classes,
-    refuse_other_than_there,
-    refuse_what_stands,
+    refuse_mismatch_with_existing,
+    refuse_unless_deleted,
     refuse_without_last_primaries,
+    with_accepted_sizes,
 )
-from valkeyctl.operations.preflight.tls import PodGroup, look_at_certificates, refuse_other_language
+from valkeyctl.operations.preflight.tls import PodGroup, check_certificates, refuse_incompatible_tls
 from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import Place, Props, is_unknown, place_of, watch_of
 from valkeyctl.operations.session import api_of
@@ -63,7 +63,7 @@ def has_servers(props: Props) -> bool:
     return architecture_of(props) != SENTINEL
 
 
-def is_dataset(props: Props) -> bool:
+def is_replication_group(props: Props) -> bool:
     """Return whether the instance is a replication group."""
     return architecture_of(props) in (REPLICA, FAILOVER)
 
@@ -83,9 +83,9 @@ def claims_of(props: Props) -> list[str]:
     return [item.name for item in objects_of(props) if item.kind == "PersistentVolumeClaim"]
 
 
-def settings_of(told: Mapping[str, Any]) -> dict[str, str]:
-    """Return the "settings" entry of `told` as a map from directive to value."""
-    return {str(name): str(value) for name, value in (told.get("settings") or {}).items()}
+def settings_of(values: Mapping[str, Any]) -> dict[str, str]:
+    """Return the "settings" entry of `values` as a map from directive to value."""
+    return {str(name): str(value) for name, value in (values.get("settings") or {}).items()}
 
 
 def sentinels_of(props: Props) -> SentinelConfig | None:
@@ -114,17 +114,17 @@ def refuse_orphan_removal(olds: Props, news: Props, engine: Engine) -> None:
     found = _orphans(news, _workloads(olds) | _workloads(news))
     if dropped := [orphan for orphan in found if not _is_declared(orphan, news)]:
         raise ChangeRefused(
-            f"Pods are there without their StatefulSet, which somebody has deleted, and aren't declared to run: "
-            f"{_named(dropped, ', ')}. Nothing can be moved off them, or brought to rest, before they have one again",
+            f"cannot remove or pause orphaned Pods: {_pod_names(dropped, ', ')}",
             where="paused" if news.get("paused") else str(news["instance"]),
-            remedy="Declare the instance as it was, and run `pulumi up --refresh`, which takes them up again; make the "
-            f"change after that. To give them up instead, with what only they hold: `kubectl -n {news['namespace']} "
-            f"delete pod {_named(dropped, ' ')}`.",
+            cause="their StatefulSet was deleted, and slot migration, switchover and pausing require it",
+            remedy="Revert the change and run `pulumi up --refresh` to recreate the StatefulSet, and then apply the "
+            "change again. To discard the Pods and any data that only they hold, run "
+            f"`kubectl -n {news['namespace']} delete pod {_pod_names(dropped, ' ')}`.",
         )
     if found:
         engine.warn(
-            f"Pods are there without their StatefulSet: {_named(found, ', ')}. `pulumi up` makes it anew around them. "
-            "They aren't asked until then, so a preview takes them for missing, and may not tell all that follows."
+            f"found orphaned Pods without a StatefulSet: {_pod_names(found, ', ')}. `pulumi up` recreates the "
+            "StatefulSet, which adopts them. Until then they count as missing, so the preview may be incomplete."
         )
 
 
@@ -138,7 +138,7 @@ def delete_orphans(props: Props, engine: Engine) -> None:
         return
     for orphan in found:
         delete_now(api, place.namespace, orphan.pod, uid=orphan.uid)
-        engine.info(f"Pod {orphan.pod} was left without its StatefulSet, and is deleted")
+        engine.info(f"deleted orphaned Pod {orphan.pod}")
 
 
 def _orphans(props: Props, workloads: set[str]) -> list[Orphan]:
@@ -166,8 +166,8 @@ def _is_declared(orphan: Orphan, props: Props) -> bool:
     return watch is None or orphan.ordinal < watch.replicas
 
 
-def _named(orphans: Sequence[Orphan], between: str) -> str:
-    return between.join(orphan.pod for orphan in orphans)
+def _pod_names(orphans: Sequence[Orphan], separator: str) -> str:
+    return separator.join(orphan.pod for orphan in orphans)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -181,40 +181,40 @@ def refuse_foreign_objects(props: Props) -> Mapping[Wanted, Object]:
     Also rejects an unsupported Kubernetes version.
     """
     place = place_of(props)
-    refuse_too_old(api_of(place))
+    check_kubernetes_version(api_of(place))
     wanted = objects_of(props)
     if has_servers(props):
         wanted.append(Wanted("v1", "ConfigMap", status_name(place.instance)))
         wanted.append(Wanted("v1", "ConfigMap", declared_name(place.instance)))
         wanted.append(Wanted("coordination.k8s.io/v1", "Lease", place.instance))
-    if is_dataset(props):
+    if is_replication_group(props):
         wanted.append(Wanted("coordination.k8s.io/v1", "Lease", primary_lease_name(place.instance)))
         for service in (primary_service_name(place.instance), replicas_service_name(place.instance)):
             wanted.append(Wanted("discovery.k8s.io/v1", "EndpointSlice", service))
     return refuse_foreign(api_of(place), place.namespace, wanted, owners({}, props))
 
 
-def refuse_other_storage(olds: Props, news: Props) -> None:
+def check_storage(olds: Props, news: Props) -> None:
     """Reject an unsupported change to the storage, unless the instance was never Ready and its objects are gone."""
     if is_unknown(news):
         refuse_storage_change(olds, news)
         return
     try:
-        refuse_storage_change(as_volumes_have_it(place_of(news), olds, news, objects_of(news)), news)
+        refuse_storage_change(with_accepted_sizes(place_of(news), olds, news, objects_of(news)), news)
     except ChangeRefused as refused:
-        refuse_what_stands(place_of(news), {*objects_of(olds), *objects_of(news)}, refused)
+        refuse_unless_deleted(place_of(news), {*objects_of(olds), *objects_of(news)}, refused)
 
 
-def refuse_other_architecture(props: Props) -> None:
+def check_architecture(props: Props) -> None:
     """Reject a change from a cluster to a replication group, or the reverse."""
     claims = [item for item in objects_of(props) if item.kind == "PersistentVolumeClaim"]
-    refuse_another_kind(place_of(props), architecture_of(props), owners({}, props), claims)
+    refuse_topology_change(place_of(props), architecture_of(props), owners({}, props), claims)
 
 
-def refuse_other_volumes(news: Props, found: Mapping[Wanted, Object]) -> None:
+def check_existing_volumes(news: Props, found: Mapping[Wanted, Object]) -> None:
     """Reject storage that differs from the existing volumes of an instance that is not in Pulumi's state."""
     # Ignore terminating objects, such as after a recent destroy: `create` waits until they are gone.
-    refuse_other_than_there(place_of(news), news, [key for key, item in found.items() if not terminating(item)])
+    refuse_mismatch_with_existing(place_of(news), news, [key for key, item in found.items() if not terminating(item)])
 
 
 def warn_of_adoption(news: Props, found: Mapping[Wanted, Object], engine: Engine) -> None:
@@ -224,10 +224,9 @@ def warn_of_adoption(news: Props, found: Mapping[Wanted, Object], engine: Engine
     """
     if any(key.kind == "StatefulSet" and not terminating(item) for key, item in found.items()):
         engine.warn(
-            f"{news['instance']} is there already, made under the name of this very stack ({news['owner']}), and "
-            "Pulumi gives no state of it. `pulumi up` takes it over as it stands, and `pulumi destroy` deletes it. "
-            "That is right where the state was lost, and with `--replace`. If it is another person's, choose another "
-            "name for your stack, or share a backend."
+            f"{news['instance']} already exists with this stack's owner annotation ({news['owner']}), but is not in "
+            "Pulumi's state. `pulumi up` will adopt it, and `pulumi destroy` will delete it. This is expected after "
+            "a lost state or with `--replace`. If it belongs to another user, rename your stack or share a backend."
         )
 
 
@@ -264,15 +263,17 @@ def _running_sentinels(place: Place, name: str) -> Sequence[Object]:
     return [pod for pod in SentinelDirectory(api_of(place), place.namespace, name).pods() if runs(pod)]
 
 
-def refuse_other_tls(props: Props, running: Sequence[Object]) -> None:
+def check_tls_change(props: Props, running: Sequence[Object]) -> None:
     """Reject enabling or disabling TLS, or changing the CA, while servers or Sentinels are running."""
     place, secret = place_of(props), str((props.get("tls") or {}).get("secretName") or "")
-    refuse_other_language(place, secret, running, PodGroup.SERVERS if has_servers(props) else PodGroup.SHARED_SENTINELS)
+    refuse_incompatible_tls(
+        place, secret, running, PodGroup.SERVERS if has_servers(props) else PodGroup.SHARED_SENTINELS
+    )
     if (watch := sentinels_of(props)) is not None and watch.own and watch.set_name:
-        refuse_other_language(place, secret, _running_sentinels(place, watch.set_name), PodGroup.OWN_SENTINELS)
+        refuse_incompatible_tls(place, secret, _running_sentinels(place, watch.set_name), PodGroup.OWN_SENTINELS)
 
 
-def refuse_older_servers(olds: Props, props: Props) -> None:
+def check_version_change(olds: Props, props: Props) -> None:
     """Reject a downgrade to a minor version that may be unable to read the existing data."""
     refuse_downgrade(
         place_of(props),
@@ -288,14 +289,14 @@ def refuse_older_servers(olds: Props, props: Props) -> None:
 def check_certificate(props: Props, engine: Engine, *, planning: bool = False) -> None:
     """Reject an unusable TLS certificate. With `planning`, the Secret may be missing: the run may still create it."""
     if props.get("tls"):
-        look_at_certificates(place_of(props), props["tls"], engine, planning=planning)
+        check_certificates(place_of(props), props["tls"], engine, planning=planning)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The Kubernetes version.
 
 #: The first version that enables native sidecar containers by default. The agent runs as one.
-OLDEST = (1, 29)
+MIN_KUBERNETES_VERSION = (1, 29)
 
 _VERSION_PATTERN = re.compile(r"v?(\d+)\.(\d+)")
 
@@ -304,8 +305,8 @@ class KubernetesTooOld(KubeError):  # noqa: N818 - named after the event
     """The Kubernetes cluster is older than the oldest supported version."""
 
 
-def refuse_too_old(api: Api) -> None:
-    """Raise KubernetesTooOld if the API server reports a version older than `OLDEST`.
+def check_kubernetes_version(api: Api) -> None:
+    """Raise KubernetesTooOld if the API server reports a version older than `MIN_KUBERNETES_VERSION`.
 
     A server that does not report its version is accepted, because it is most likely a recent one behind a proxy.
     """
@@ -313,25 +314,26 @@ def refuse_too_old(api: Api) -> None:
         version_info = api.get("/version")
     except ApiError:
         return
-    version = numbers_of(version_info)
-    if version is not None and version < OLDEST:
+    version = parse_kubernetes_version(version_info)
+    if version is not None and version < MIN_KUBERNETES_VERSION:
         raise KubernetesTooOld(
-            f"this Kubernetes is {_text(version)}, and an instance needs {_text(OLDEST)} or newer: older ones don't "
-            "know the sidecar that runs beside each server",
+            f"Kubernetes {_format_version(version)} is not supported",
+            cause="the agent runs as a native sidecar container, which requires Kubernetes "
+            f"{_format_version(MIN_KUBERNETES_VERSION)} or later",
             where=str(api.target.origin),
-            remedy="Upgrade the cluster, or choose another context.",
+            remedy="Upgrade the Kubernetes cluster, or select another context.",
         )
 
 
-def numbers_of(told: Mapping[str, Any]) -> tuple[int, int] | None:
+def parse_kubernetes_version(values: Mapping[str, Any]) -> tuple[int, int] | None:
     """Return (major, minor) from a `/version` response, or None if it contains no version."""
-    for text in (str(told.get("gitVersion") or ""), f"{told.get('major')}.{told.get('minor')}"):
+    for text in (str(values.get("gitVersion") or ""), f"{values.get('major')}.{values.get('minor')}"):
         if match := _VERSION_PATTERN.match(text):
             return int(match[1]), int(match[2])
     return None
 
 
-def _text(version: tuple[int, int]) -> str:
+def _format_version(version: tuple[int, int]) -> str:
     return f"{version[0]}.{version[1]}"
 
 
@@ -339,7 +341,7 @@ def _text(version: tuple[int, int]) -> str:
 # Topology changes. A cluster and a replication group cannot be converted into each other in place.
 
 
-def refuse_another_kind(
+def refuse_topology_change(
     place: Place, architecture: str, owners: Collection[str], claims: Collection[Wanted] = ()
 ) -> None:
     """Refuse a change between cluster and replication, for a running instance or for its retained PVCs.
@@ -354,11 +356,11 @@ def refuse_another_kind(
         before = declared_architecture(config_map) if _owner(config_map) in owners else ""
         if _is_incompatible(before, architecture):
             raise ChangeRefused(
-                f"{place.instance} is a {before} instance, and {architecture} is declared: {_reason(before)}",
+                f"cannot change {place.instance} from {before} to {architecture}",
                 where="architecture",
-                remedy=f"Put `architecture: {before}` back. To change it, declare a new instance of the architecture "
-                f"{architecture} beside it, copy the data, lead the applications there, and take {place.instance} out "
-                "then.",
+                cause=_incompatibility_reason(before),
+                remedy=f"Restore `architecture: {before}`. To migrate, create a new instance with `architecture: "
+                f"{architecture}`, copy the data, switch the applications over, and then remove {place.instance}.",
             )
         return
     retained = {
@@ -370,11 +372,11 @@ def refuse_another_kind(
     if incompatible:
         before = retained[incompatible[0]]
         raise ChangeRefused(
-            f"the volumes that stayed when {place.instance} was destroyed are of a {before} instance, and "
-            f"{architecture} is declared: {_reason(before)}",
+            f"cannot create {place.instance} as a {architecture} instance on the retained PVCs of a {before} instance",
             where="architecture",
-            remedy=f"Put `architecture: {before}` back, or give the new instance another name. If nothing on the "
-            f"volumes is wanted, run `kubectl -n {place.namespace} delete pvc {' '.join(incompatible)}`.",
+            cause=_incompatibility_reason(before),
+            remedy=f"Restore `architecture: {before}`, or rename the new instance. To discard the retained data, run "
+            f"`kubectl -n {place.namespace} delete pvc {' '.join(incompatible)}`.",
         )
 
 
@@ -382,15 +384,12 @@ def _is_incompatible(before: str, architecture: str) -> bool:
     return bool(before) and (before == CLUSTER) != (architecture == CLUSTER)
 
 
-def _reason(before: str) -> str:
+def _incompatibility_reason(before: str) -> str:
     if before == CLUSTER:
-        return "its keys are spread over shards by slots, which one dataset hasn't"
-    return (
-        "a server that isn't part of a cluster can't become one with its data, and clients have to speak otherwise to "
-        "a cluster"
-    )
+        return "a cluster's keys are sharded by hash slot, and a replication group has no slots"
+    return "a standalone server cannot join a cluster with its data, and clients must be cluster-aware"
 
 
-def _owner(known: Object | None) -> str:
-    metadata = (known or {}).get("metadata") or {}
+def _owner(obj: Object | None) -> str:
+    metadata = (obj or {}).get("metadata") or {}
     return str((metadata.get("annotations") or {}).get(OWNER_ANNOTATION) or "")

@@ -20,7 +20,9 @@ if TYPE_CHECKING:
 # Every refusal that depends on the existing instance comes from `Preflight`, its first resource, because Pulumi writes
 # the other resources as soon as that one has passed.
 
-_RECREATE_REMEDY = "Put it back as it was. To change it, make a new instance and copy the data."
+_RECREATED_EMPTY = "Pulumi would delete the instance with its data and create an empty one"
+_RECREATE_REMEDY = "Revert the change, or create a new instance with this setting and copy the data."
+_CHANGE_BEFORE_PAUSE_REMEDY = "Apply this change first, and set `paused: true` in a later `pulumi up`."
 
 #: The inputs whose change causes switchovers or Pod replacements. A preview queries the servers to list those.
 ROLLING_KEYS = ("workload_revision", "primary_ordinals", "spread_primaries", "prefer_ordinal_zero")
@@ -42,16 +44,16 @@ def planned_inputs(olds: Props, news: Props, live: InstanceStatus | None) -> dic
     explicit = layout_of(slots) if slots else None
     if explicit is not None and len(explicit) != shards:
         raise InvalidSlots(
-            f"{len(explicit)} shards have slots where {shards} are declared",
+            f"`slots` has entries for {len(explicit)} shards, but `shards` is {shards}",
             where="slots",
-            remedy="Give each shard its slots, or leave `slots` out.",
+            remedy="Add one entry for each shard, or omit `slots`.",
         )
-    previous = standing(olds, live)
+    previous = current_layout(olds, live)
     inputs["layout"] = describe_layout(planned_layout(shards, previous, explicit))
     return inputs
 
 
-def standing(olds: Props, live: InstanceStatus | None) -> Layout | None:
+def current_layout(olds: Props, live: InstanceStatus | None) -> Layout | None:
     """Return the instance's current layout, or None if the instance is new or its layout is incomplete.
 
     The old inputs take precedence, because they come from the last successful update. Without them, as after a failed
@@ -97,11 +99,11 @@ def refuse_fewer_shards(shards: int, kept: Mapping[str, str]) -> None:
         return
     lost = ", ".join(f"{slots} of shard {shard}" for shard, slots in sorted(slots_by_shard.items()) if shard >= shards)
     raise ChangeRefused(
-        f"the volumes that stayed when the instance was destroyed are of {old} shards, and {shards} are declared: the "
-        f"slots {lost} would be lost with their keys",
+        f"cannot recreate the instance with {shards} shards on the retained PVCs of {old} shards",
         where="shards",
-        remedy=f"Declare `shards: {old}`. The `pulumi up` after that may have fewer: it moves the slots first. To "
-        "begin with nothing, delete the volume claims.",
+        cause=f"slots {lost} would be lost with their keys",
+        remedy=f"Set `shards: {old}`, and scale in with a later `pulumi up`, which migrates the slots first. To start "
+        "empty, delete the PVCs.",
     )
 
 
@@ -113,10 +115,10 @@ def _refuse_lost_copies(olds: Props, news: Props) -> None:
     if not before or before == after or persisted or news.get("allow_data_loss") or news.get("replicas"):
         return
     raise ChangeRefused(
-        "the change replaces all Pods, and without replicas, and with nothing written to volumes, each has the only "
-        "copy of its shard's data: all of it would be gone",
+        "this change replaces all Pods and would lose all data",
         where="replicas",
-        remedy="Declare `replicas: 1` first, which takes copies, or set `allowDataLoss: true` for this `pulumi up`.",
+        cause="without replicas or persistence, each Pod holds the only copy of its data",
+        remedy="Apply `replicas: 1` first, or set `allowDataLoss: true` for this `pulumi up`.",
     )
 
 
@@ -150,14 +152,15 @@ def _refuse_resize_around_pause(before: Props, news: Props, live: InstanceStatus
     when = (
         "while the instance is paused"
         if was_paused and is_paused
-        else "with the `up` that " + ("pauses the instance" if is_paused else "ends the pause")
+        else f"in the update that {'pauses' if is_paused else 'resumes'} the instance"
     )
     raise ChangeRefused(
-        f"{description} {when}: that takes servers that run",
+        f"cannot change {description} {when}",
         where=where,
-        remedy="Unpause it first: put this back, declare `paused: false`, and change it when that `pulumi up` is over."
+        cause="the change requires running servers",
+        remedy="Revert the change and resume with `paused: false`, and then apply it in a later `pulumi up`."
         if was_paused
-        else "Change it first, and pause with the `pulumi up` after that.",
+        else _CHANGE_BEFORE_PAUSE_REMEDY,
     )
 
 
@@ -166,10 +169,10 @@ def _refuse_enabling_aof(olds: Props, news: Props) -> None:
     before, after = ((props.get("settings") or {}).get("appendonly") for props in (olds, news))
     if (before, after) == ("no", "yes"):
         raise ChangeRefused(
-            "`appendonly` is switched on with the `up` that pauses the instance: its servers would stop before that "
-            "file is written, and what they hold would be gone",
+            "cannot enable `appendonly` in the update that pauses the instance",
             where="config.appendonly",
-            remedy="Change it first, and pause with the `pulumi up` after that.",
+            cause="the servers would stop before they have written an AOF, and lose their data",
+            remedy=_CHANGE_BEFORE_PAUSE_REMEDY,
         )
 
 
@@ -178,11 +181,11 @@ def _refuse_discarding_aof(olds: Props, news: Props) -> None:
     has_aof = (olds.get("settings") or {}).get("appendonly") == "yes"
     if has_aof and news.get("persistent") is False and not news.get("allow_data_loss"):
         raise ChangeRefused(
-            "the instance is paused, and all its data is in append-only files, which its servers would not read: "
-            "neither `appendonly` nor `save` would be on",
+            "cannot disable both `appendonly` and `save` while the instance is paused",
             where="config.appendonly",
-            remedy="Put this back, end the pause, and change it with the `pulumi up` after that. To begin empty, set "
-            "`allowDataLoss: true`.",
+            cause="all data is in the AOFs, which the servers would not load when they resume",
+            remedy="Revert the change and resume the instance, and then apply it in a later `pulumi up`. To start "
+            "empty, set `allowDataLoss: true`.",
         )
 
 
@@ -194,17 +197,17 @@ def _structural_changes(before: Props, news: Props, live: InstanceStatus | None)
         ("replicas", news.get("replicas")),
     ):
         if None not in (before.get(key), after) and before[key] != after:
-            yield key, f"`{key}` changes from {_format_value(before[key])} to {_format_value(after)}"
-    layout = standing({}, live)
+            yield key, f"`{key}` from {_format_value(before[key])} to {_format_value(after)}"
+    layout = current_layout({}, live)
     if (
         layout is not None
         and news.get("shards")
         and planned_inputs({}, news, live)["layout"] != describe_layout(layout)
     ):
-        yield "slots", "slots change their shards"
+        yield "slots", "the slot layout"
     versions = [numbers_of(str(props.get("version") or "")) for props in (before, news)]
     if None not in versions and versions[0] != versions[1]:
-        yield "version", f"the version changes from {before['version']} to {news['version']}"
+        yield "version", f"the version from {before['version']} to {news['version']}"
 
 
 def _format_value(value: object) -> str:
@@ -221,20 +224,20 @@ def refuse_move(olds: Props, news: Props) -> None:
     before, after = olds.get("namespace"), news.get("namespace")
     if _differ(before, after):
         raise ChangeRefused(
-            f"the instance is in the namespace {before}, and {after} is declared: it would be deleted there with its "
-            "data, and an empty one made here",
+            f"cannot move the instance from namespace {before} to {after}",
             where="kubernetes.namespace",
-            remedy="Put it back as it was. To have it elsewhere, make a new stack with the other namespace and copy "
-            "the data; or `pulumi destroy` this one first, if nothing of it is wanted.",
+            cause=_RECREATED_EMPTY,
+            remedy="Revert the change. To move the instance, create a new stack with the other namespace and copy the "
+            "data. To discard the data, run `pulumi destroy` first.",
         )
     before, after = olds.get("instance"), news.get("instance")
     if _differ(before, after):
         raise ChangeRefused(
-            f"the instance is called {before}, and {after} is declared in its place: it would be deleted with its "
-            "data, and an empty one made",
+            f"cannot rename the instance from {before} to {after}",
             where=str(after),
-            remedy=f"Call the component {before} again, without the alias. For another name, declare a new instance "
-            "beside it, copy the data, and take this one out after that.",
+            cause=_RECREATED_EMPTY,
+            remedy=f"Rename the component back to {before} and remove the alias. To use another name, create a new "
+            "instance, copy the data, and then remove this one.",
         )
 
 
@@ -252,32 +255,39 @@ def refuse_storage_change(olds: Props, news: Props) -> None:
     # Pulumi drops keys whose value is None, so a missing `storage` key does not indicate a new instance.
     if not olds:
         return
-    refuse_other_storage(olds.get("storage"), news.get("storage"), "persistence", "its servers")
+    refuse_storage_difference(olds.get("storage"), news.get("storage"), "persistence", "the servers")
     before, after = olds.get("sentinel_storage"), news.get("sentinel_storage")
     if None not in (before, after):
-        refuse_other_storage(before or None, after or None, "sentinel.persistence", "its Sentinels")
+        refuse_storage_difference(before or None, after or None, "sentinel.persistence", "the Sentinels")
 
 
-def refuse_other_storage(before: Any, after: Any, where: str, whose: str) -> None:
-    """Apply `refuse_storage_change` to one storage value. `where` is its config path; `whose` names its users."""
+def refuse_storage_difference(before: Any, after: Any, where: str, used_by: str) -> None:
+    """Apply `refuse_storage_change` to one storage value. `where` is its config path; `used_by` names its users."""
     if is_unknown(before) or is_unknown(after):
         return
     if (before is None) != (after is None):
-        loss = f"an instance with storage is declared without: {whose} would start again without their data"
-        addition = f"{whose} were made without volumes, and can't be given any later"
-        raise ChangeRefused(loss if after is None else addition, where=where, remedy=_RECREATE_REMEDY)
+        raise ChangeRefused(
+            f"cannot {'remove' if after is None else 'add'} persistence for {used_by}",
+            where=where,
+            cause="they would restart without their data"
+            if after is None
+            else "they were created without volumes, and a StatefulSet's volumeClaimTemplates are immutable",
+            remedy=_RECREATE_REMEDY,
+        )
     if before is None or after is None:
         return
     if int(after["bytes"]) < int(before["bytes"]):
         raise ChangeRefused(
-            f"{after['size']} is declared where the volumes have {before['size']}: volumes can only grow",
+            f"cannot shrink the volumes from {before['size']} to {after['size']}",
             where=f"{where}.size",
-            remedy=f"Declare {before['size']} or more. To shrink, make a new instance and copy the data.",
+            cause="a PVC can only grow",
+            remedy=f"Set the size to {before['size']} or more. To shrink, create a new instance and copy the data.",
         )
     if after.get("storageClassName") != before.get("storageClassName"):
         raise ChangeRefused(
-            f"the class {after.get('storageClassName') or 'by default'} is declared where the volumes are of the class "
-            f"{before.get('storageClassName') or 'by default'}, which is fixed at creation",
+            f"cannot change the StorageClass from {before.get('storageClassName') or 'the default'} to "
+            f"{after.get('storageClassName') or 'the default'}",
+            cause="the StorageClass of a PVC is immutable",
             where=f"{where}.storageClassName",
             remedy=_RECREATE_REMEDY,
         )

@@ -14,12 +14,12 @@ from valkeyctl.kube.lock import ensure_lease
 from valkeyctl.kube.ownership import Wanted, release_fields, wait_until_gone
 from valkeyctl.kube.status import ensure_status, read_status
 from valkeyctl.operations import scale_in
-from valkeyctl.operations.config_check import Declared, rehearse
+from valkeyctl.operations.config_check import ConfigUnderTest, dry_run
 from valkeyctl.operations.pause import Pausing, pause, to_do, wake
 from valkeyctl.operations.preflight.checks import (
     architecture_of,
     claims_of,
-    is_dataset,
+    is_replication_group,
     sentinels_of,
     settings_of,
     shards_of,
@@ -44,7 +44,7 @@ def preview_scale_in(props: Props) -> list[str]:
             removed = scale_in.members_that_go(place, spec.replicas)
     if not removed:
         return lines
-    return [*lines, f"take out {', '.join(map(str, removed))}", *scale_in.roles_that_move(place, spec)]
+    return [*lines, f"remove {', '.join(map(str, removed))}", *scale_in.roles_that_move(place, spec)]
 
 
 def preview_pause(props: Props) -> list[str]:
@@ -73,17 +73,17 @@ def dry_run_config(olds: Props, news: Props, engine: Engine) -> None:
     live, at_start = (bool(news.get(key) and changed(olds, news, (key,))) for key in ("settings", "start"))
     if not live and not at_start:
         return
-    spec = Declared(
+    spec = ConfigUnderTest(
         live=settings_of(news),
         version=str(news.get("version") or ""),
         port=int(news.get("port") or 6379),
         credentials=news.get("credentials"),
         image=str(start.get("image") or ""),
         at_start=settings_of(start),
-        cluster=not is_dataset(news),
+        cluster=not is_replication_group(news),
         placement=news.get("trial_placement") or {},
     )
-    rehearse(place_of(news), spec, live=live, at_start=at_start, engine=engine)
+    dry_run(place_of(news), spec, live=live, at_start=at_start, engine=engine)
 
 
 def ensure_shared_objects(props: Props) -> None:
@@ -135,7 +135,7 @@ def _replica_scale_in(props: Props) -> ReplicaScaleIn:
         int(props.get("replicas") or 0),
         int(props.get("port") or 6379),
         props.get("credentials"),
-        is_cluster=not is_dataset(props),
+        is_cluster=not is_replication_group(props),
     )
 
 
@@ -146,7 +146,7 @@ def pause_or_resume(props: Props, engine: Engine) -> None:
         port=int(props.get("port") or 6379),
         credentials=props.get("credentials"),
         shards=shards_of(props),
-        is_cluster=not is_dataset(props),
+        is_cluster=not is_replication_group(props),
     )
     action = pause if props.get("paused") else wake
     action(place_of(props), spec, engine, engine.progress)

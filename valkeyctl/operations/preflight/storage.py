@@ -12,7 +12,7 @@ from valkeyctl.kube.errors import ApiForbidden, ApiInvalid
 from valkeyctl.kube.labels import sentinel_set_name, status_name, workload_name
 from valkeyctl.kube.ownership import PLURALS, Wanted, find
 from valkeyctl.kube.status import read_status
-from valkeyctl.operations.preflight.immutable import ChangeRefused, refuse_other_storage
+from valkeyctl.operations.preflight.immutable import ChangeRefused, refuse_storage_difference
 from valkeyctl.operations.props import Place, Props
 from valkeyctl.operations.session import api_of
 
@@ -23,37 +23,38 @@ from valkeyctl.operations.session import api_of
 
 #: For each kind of storage: input key, stack config path, owner (for messages), and whether it is the Sentinels'.
 _STORAGES = (
-    ("storage", "persistence", "its servers", False),
-    ("sentinel_storage", "sentinel.persistence", "its Sentinels", True),
+    ("storage", "persistence", "the servers", False),
+    ("sentinel_storage", "sentinel.persistence", "the Sentinels", True),
 )
 _CLAIM, _SET = "PersistentVolumeClaim", "StatefulSet"
 #: Rejections by RBAC or by a webhook without dry-run support. They say nothing about the change itself.
 _DRY_RUN_UNAVAILABLE = re.compile("cannot patch resource|support dry run")
 
 
-def as_volumes_have_it(place: Place, olds: Props, news: Props, objects: Collection[Wanted]) -> Props:
+def with_accepted_sizes(place: Place, olds: Props, news: Props, objects: Collection[Wanted]) -> Props:
     """Return the old inputs, with the new size wherever a dry run shows that the PVCs accept it.
 
     The PVCs may never have had the size in the old inputs, so an apparent shrink can be valid. `objects` are all
     objects of the instance. Raises ChangeRefused if the PVCs cannot grow as desired, or KubeError.
     """
     adjusted = dict(olds)
-    for key, where, _, of_sentinels in _STORAGES:
+    for key, where, _, for_sentinels in _STORAGES:
         before, after = olds.get(key), news.get(key)
         if not before or not after or int(before["bytes"]) == int(after["bytes"]):
             continue
         api, growth = api_of(place), int(after["bytes"]) - int(before["bytes"])
         existing = find(api, place.namespace, [obj for obj in objects if obj.kind == _CLAIM])
-        refusal = _dry_run_resize(api, _paths(place, existing, _CLAIM, of_sentinels=of_sentinels), after, growth)
+        refusal = _dry_run_resize(api, _paths(place, existing, _CLAIM, for_sentinels=for_sentinels), after, growth)
         if not refusal:
             adjusted[key] = {**before, "size": after["size"], "bytes": after["bytes"]}
         elif growth > 0:
-            if of_sentinels:
-                _refuse_if_all_pending(place, _paths(place, existing, _CLAIM, of_sentinels=True), where)
+            if for_sentinels:
+                _refuse_if_all_pending(place, _paths(place, existing, _CLAIM, for_sentinels=True), where)
             raise ChangeRefused(
-                f"the volumes can't grow from {before['size']} to {after['size']}: {refusal}",
+                f"cannot expand the volumes from {before['size']} to {after['size']}",
                 where=f"{where}.size",
-                remedy=f"Declare {before['size']} as before, or mend that first.",
+                cause=refusal,
+                remedy=f"Fix the cause, or restore the size to {before['size']}.",
             )
     return adjusted
 
@@ -65,42 +66,45 @@ def _refuse_if_all_pending(place: Place, claims: Sequence[str], where: str) -> N
         return
     targets = " ".join(f"pvc/{path.rpartition('/')[2]}" for path in claims)
     raise ChangeRefused(
-        "the volumes can't grow, since there are none: their class has made none of the former size",
+        "cannot expand the volumes",
+        cause="all PVCs are Pending: their StorageClass has provisioned no volume of the previous size",
         where=f"{where}.size",
         remedy=f"Run `kubectl -n {place.namespace} delete sts/{sentinel_set_name(place.instance)} {targets}`, and then "
-        "`pulumi up --refresh`, which makes them anew.",
+        "`pulumi up --refresh` to recreate them.",
     )
 
 
-def refuse_other_than_there(place: Place, news: Props, there: Collection[Wanted]) -> None:
-    """Refuse storage that differs from the existing StatefulSets and PVCs (`there`) that Pulumi's state lacks.
+def refuse_mismatch_with_existing(place: Place, news: Props, existing_objects: Collection[Wanted]) -> None:
+    """Refuse storage that differs from the StatefulSets and PVCs in `existing_objects`, which Pulumi's state lacks.
 
     Pulumi would apply them as new objects, and fail partway through. Raises ChangeRefused or KubeError.
     """
     api = api_of(place)
     outdated: list[str] = []
-    for key, where, whose, of_sentinels in _STORAGES:
-        declared = news.get(key) or None
-        for path in _paths(place, there, _SET, of_sentinels=of_sentinels):
+    for key, where, used_by, for_sentinels in _STORAGES:
+        desired = news.get(key) or None
+        for path in _paths(place, existing_objects, _SET, for_sentinels=for_sentinels):
             templates = api.get(path)["spec"].get("volumeClaimTemplates")
-            refuse_other_storage((declared or {}) if templates else None, declared, where, whose)
+            refuse_storage_difference((desired or {}) if templates else None, desired, where, used_by)
             if (
                 templates
-                and declared
+                and desired
                 and _dry_run_patch(
-                    api, path, {"volumeClaimTemplates": [_desired_claim_template(declared, templates[0])]}
+                    api, path, {"volumeClaimTemplates": [_desired_claim_template(desired, templates[0])]}
                 )
             ):
                 outdated.append(path.rpartition("/")[2])
-        if declared:
-            _refuse_other_claims(place, _paths(place, there, _CLAIM, of_sentinels=of_sentinels), declared, where)
+        if desired:
+            _refuse_mismatched_claims(
+                place, _paths(place, existing_objects, _CLAIM, for_sentinels=for_sentinels), desired, where
+            )
     if outdated:
         raise ChangeRefused(
-            f"{', '.join(outdated)}: made for volumes of another size or class than is declared, which Kubernetes lets "
-            "nobody change, and Pulumi has no state of it",
+            f"cannot adopt StatefulSet {', '.join(outdated)}, which is not in Pulumi's state",
+            cause="its volumeClaimTemplates are immutable, and have another size or StorageClass than the spec",
             where="persistence",
-            remedy=f"Run `kubectl -n {place.namespace} delete sts {' '.join(outdated)} --cascade=orphan`, which leaves "
-            "all Pods and volumes as they are, and then `pulumi up`, which makes it anew around them.",
+            remedy=f"Run `kubectl -n {place.namespace} delete sts {' '.join(outdated)} --cascade=orphan`, which keeps "
+            "all Pods and PVCs, and then `pulumi up` to recreate the StatefulSet.",
         )
 
 
@@ -122,29 +126,30 @@ def refuse_without_last_primaries(place: Place, replicas: int, last: Mapping[str
         if api.find(path_of("v1", PLURALS[_CLAIM], place.namespace, claim)) is None:
             continue
         raise ChangeRefused(
-            f"{member} was the primary when the instance was destroyed, and its volume {claim} has the newest data: "
-            f"with `replicas: {replicas}` an older copy would take its place",
+            f"cannot recreate the instance with `replicas: {replicas}`: an older copy of the data would become primary",
             where="replicas",
-            remedy=f"Declare `replicas: {member.ordinal}`. The `pulumi up` after that may have fewer: it moves the "
-            "role first. To do without that data, delete the volume claim.",
+            cause=f"{member} was the primary when the instance was destroyed, and its PVC {claim} has the newest data",
+            remedy=f"Set `replicas: {member.ordinal}`, and scale in with a later `pulumi up`, which switches over "
+            "first. To discard that data, delete the PVC.",
         )
 
 
-def _refuse_other_claims(place: Place, claims: Sequence[str], declared: Mapping[str, Any], where: str) -> None:
+def _refuse_mismatched_claims(place: Place, claims: Sequence[str], desired: Mapping[str, Any], where: str) -> None:
     for path in claims:
-        if refusal := _dry_run_patch(api_of(place), path, _spec(declared)):
+        if refusal := _dry_run_patch(api_of(place), path, _spec(desired)):
             raise ChangeRefused(
-                f"a volume of this instance is there already, and can't become what is declared: {refusal}",
+                "an existing PVC of this instance cannot be changed to match the spec",
                 where=where,
-                remedy=f"Declare what it has: `kubectl -n {place.namespace} get pvc` shows that.",
+                cause=refusal,
+                remedy=f"Set the size and StorageClass that `kubectl -n {place.namespace} get pvc` shows.",
             )
 
 
 def _dry_run_resize(api: Api, claims: Sequence[str], after: Mapping[str, Any], growth: int) -> str:
     """Return the API server's objection to growing each PVC by `growth` bytes, or "" if it has none."""
     # If the dry run is unavailable, allow growth, whose failure the update would report, and refuse shrinking.
-    fallback = "" if growth > 0 else "nobody says that they can shrink"
-    refusals = (_dry_run_patch(api, path, _size_spec(after["size"]), untold=fallback) for path in claims)
+    fallback = "" if growth > 0 else "a dry run is unavailable, so the new size cannot be verified"
+    refusals = (_dry_run_patch(api, path, _size_spec(after["size"]), if_unavailable=fallback) for path in claims)
     if refusal := next(filter(None, refusals), ""):
         return refusal
     if growth <= 0 or len(claims) < 2:
@@ -154,22 +159,24 @@ def _dry_run_resize(api: Api, claims: Sequence[str], after: Mapping[str, Any], g
     return total_refusal if "exceeded quota" in total_refusal else ""
 
 
-def _dry_run_patch(api: Api, path: str, spec: Object, *, untold: str = "") -> str:
+def _dry_run_patch(api: Api, path: str, spec: Object, *, if_unavailable: str = "") -> str:
     """Dry-run a patch of an object's `spec`, and return the API server's objection, or "" if it has none.
 
-    Returns `untold` if the dry run is unavailable.
+    Returns `if_unavailable` if the dry run is unavailable.
     """
     try:
         api.merge(f"{path}?dryRun=All", {"spec": spec})
     except (ApiForbidden, ApiInvalid) as error:
-        return untold if _DRY_RUN_UNAVAILABLE.search(error.server_message) else error.problem
+        return if_unavailable if _DRY_RUN_UNAVAILABLE.search(error.server_message) else error.problem
     return ""
 
 
-def _paths(place: Place, there: Collection[Wanted], kind: str, *, of_sentinels: bool) -> list[str]:
+def _paths(place: Place, existing_objects: Collection[Wanted], kind: str, *, for_sentinels: bool) -> list[str]:
     """Return the API paths of the objects of one kind, for either the instance's own Sentinels or its servers."""
     sentinel_set = sentinel_set_name(place.instance)
-    names = sorted(obj.name for obj in there if obj.kind == kind and (sentinel_set in obj.name) is of_sentinels)
+    names = sorted(
+        obj.name for obj in existing_objects if obj.kind == kind and (sentinel_set in obj.name) is for_sentinels
+    )
     version = "v1" if kind == _CLAIM else "apps/v1"
     return [path_of(version, PLURALS[kind], place.namespace, name) for name in names]
 
@@ -178,15 +185,15 @@ def _size_spec(size: str) -> Object:
     return {"resources": {"requests": {"storage": size}}}
 
 
-def _spec(declared: Mapping[str, Any]) -> Object:
-    class_name = declared.get("storageClassName")
-    return {**_size_spec(declared["size"]), **({"storageClassName": class_name} if class_name else {})}
+def _spec(desired: Mapping[str, Any]) -> Object:
+    class_name = desired.get("storageClassName")
+    return {**_size_spec(desired["size"]), **({"storageClassName": class_name} if class_name else {})}
 
 
-def _desired_claim_template(declared: Mapping[str, Any], template: Object) -> Object:
+def _desired_claim_template(desired: Mapping[str, Any], template: Object) -> Object:
     """Return a claim template with the desired size and StorageClass. An unset class is removed from it."""
     kept = {key: value for key, value in template["spec"].items() if key != "storageClassName"}
-    return {**template, "spec": {**kept, **_spec(declared)}}
+    return {**template, "spec": {**kept, **_spec(desired)}}
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -218,8 +225,9 @@ def missing_classes(api: Api, olds: Props, news: Props) -> Iterator[str]:
     for where, storage in new.items():
         if missing := _missing_class(str(storage.get("storageClassName") or ""), classes):
             yield (
-                f"{where}.storageClassName: the Kubernetes cluster has no {missing} (it has: {names}). Unless volumes "
-                "were made for it by hand, the Pods will get none, and `pulumi up` will wait for them in vain."
+                f"{where}.storageClassName: the Kubernetes cluster has no {missing} (available: {names}). Unless "
+                "matching PersistentVolumes were created manually, the PVCs will stay Pending and `pulumi up` will "
+                "time out."
             )
 
 
@@ -233,7 +241,7 @@ def _missing_class(name: str, classes: Sequence[Object]) -> str:
         for obj in metadata
         for annotation in _DEFAULT_CLASS_ANNOTATIONS
     )
-    return "" if has_default else "default StorageClass, and none is named"
+    return "" if has_default else "default StorageClass, and none is specified"
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -243,7 +251,7 @@ def _missing_class(name: str, classes: Sequence[Object]) -> str:
 _IMMUTABLE_KINDS = {"StatefulSet": "sts", "PersistentVolumeClaim": "pvc"}
 
 
-def refuse_what_stands(place: Place, objects: Collection[Wanted], refused: ChangeRefused) -> None:
+def refuse_unless_deleted(place: Place, objects: Collection[Wanted], refused: ChangeRefused) -> None:
     """Allow a `refused` storage change if the instance was never Ready and its StatefulSets and PVCs are gone.
 
     The user must delete those by hand. Pulumi would have to replace them, which `protect` forbids and which would leave
@@ -259,10 +267,11 @@ def refuse_what_stands(place: Place, objects: Collection[Wanted], refused: Chang
     if leftovers:
         targets = " ".join(f"{_IMMUTABLE_KINDS[obj.kind]}/{obj.name}" for obj in leftovers)
         raise ChangeRefused(
-            "another storage is declared than the first `pulumi up` began with, and what it made can't follow",
+            "cannot change the storage of the objects that the first `pulumi up` created",
             where=refused.where,
-            remedy="The instance was never Ready. If nothing is wanted that was written to it all the same, run "
-            f"`kubectl -n {place.namespace} delete {targets}`, and then `pulumi up --refresh`, which makes them anew.",
+            cause="the storage settings of StatefulSets and PVCs are immutable",
+            remedy="The instance was never Ready. To discard any data written to it, run `kubectl -n "
+            f"{place.namespace} delete {targets}`, and then `pulumi up --refresh` to recreate the objects.",
         )
 
 

@@ -19,14 +19,14 @@ from valkeyctl.operations.session import api_of
 # ----------------------------------------------------------------------------------------------------------------------
 # Validation of the certificates, before any Pod is created with them.
 
-WHERE = "tls.secretName"
+CONFIG_PATH = "tls.secretName"
 _CERTIFICATE_REMEDY = (
-    "It takes a PEM certificate for server and client authentication (`tls.crt`), its key without a password "
-    "(`tls.key`), and the authority that has signed it (`ca.crt`)."
+    "Provide a PEM certificate for server and client authentication (`tls.crt`), its unencrypted key (`tls.key`), and "
+    "the CA that signed it (`ca.crt`)."
 )
 
 
-def look_at_certificates(place: Place, told: Props, engine: Engine, *, planning: bool) -> None:
+def check_certificates(place: Place, tls: Props, engine: Engine, *, planning: bool) -> None:
     """Refuse a certificate that members or `pulumi up` could not use, and warn about lesser problems.
 
     Raises ChangeRefused, SecretMissing or another KubeError.
@@ -36,33 +36,40 @@ def look_at_certificates(place: Place, told: Props, engine: Engine, *, planning:
             may use (`services`). The names exclude the namespace suffix.
         planning: Whether a missing Secret is only a warning, because the program may still create it.
     """
-    secret, suffix = str(told["secretName"]), f".{place.namespace}.svc"
-    members, services = ([f"{name}{suffix}" for name in told.get(kind) or ()] for kind in ("members", "services"))
+    secret, suffix = str(tls["secretName"]), f".{place.namespace}.svc"
+    members, services = ([f"{name}{suffix}" for name in tls.get(kind) or ()] for kind in ("members", "services"))
     try:
         result = judge(read_certificates(api_of(place), place.namespace, secret), [*members, *services])
     except SecretMissing as error:
         if not planning:
             raise
-        engine.warn(f"{error.where}: {error.problem}. `pulumi up` needs it before the first Pod.")
+        engine.warn(f"{error.where}: {error.problem}. It must exist before `pulumi up` creates the first Pod.")
         return
-    missing_members = [name for name in members if name in result.lacking]
-    if result.problem or missing_members:
+    if result.problem:
         raise ChangeRefused(
-            f"the certificate in Secret '{secret}' "
-            + (f"can't be used: {result.problem}" if result.problem else f"doesn't speak for {few(missing_members)}"),
-            where=WHERE,
-            remedy=_CERTIFICATE_REMEDY
-            if result.problem
-            else f"Have it speak for {', '.join(map(repr, _wildcard_names(members)))}.",
+            f"the certificate in Secret '{secret}' is not usable",
+            where=CONFIG_PATH,
+            cause=result.problem,
+            remedy=_CERTIFICATE_REMEDY,
+        )
+    if missing_members := [name for name in members if name in result.lacking]:
+        raise ChangeRefused(
+            f"the certificate in Secret '{secret}' is not valid for {few(missing_members)}",
+            where=CONFIG_PATH,
+            remedy=f"Add {', '.join(map(repr, _wildcard_names(members)))} to its subject alternative names.",
         )
     if missing_services := [name for name in services if name in result.lacking]:
         engine.warn(
-            f"{WHERE}: clients that verify names will refuse {few(missing_services)}: the certificate lacks them"
+            f"{CONFIG_PATH}: the certificate is not valid for {few(missing_services)}; clients that verify host names "
+            "will "
+            "reject it"
         )
     if result.refused_by_some:
-        engine.warn(f"{WHERE}: applications on Python 3.13 or newer will refuse it: {result.refused_by_some}")
+        engine.warn(
+            f"{CONFIG_PATH}: clients on Python 3.13 or later will reject the certificate: {result.refused_by_some}"
+        )
     if result.until:
-        engine.warn(f"{WHERE}: the certificate in Secret '{secret}' runs out on {result.until}")
+        engine.warn(f"{CONFIG_PATH}: the certificate in Secret '{secret}' expires on {result.until}")
 
 
 def _wildcard_names(names: Sequence[str]) -> list[str]:
@@ -78,66 +85,72 @@ def _wildcard_names(names: Sequence[str]) -> list[str]:
 # the previous update may have been interrupted.
 
 _PAUSE_FIRST_REMEDY = (
-    "Put it back as it was. An instance with `persistence` changes while it rests: declare `paused: true` first, and "
-    "change both with the `pulumi up` after that. One that has never been Ready: take it out of the program for one "
-    "`pulumi up`. For another, make a new instance and copy the data."
+    "Revert the change. If the instance has `persistence`, apply `paused: true` first, and then change `tls` and "
+    "resume in a later `pulumi up`. If it was never Ready, remove it from the program for one `pulumi up`. Otherwise "
+    "create a new instance and copy the data."
 )
-_NEW_SET_REMEDY = "Put it back as it was. Make another set, and have the instances refer to that one when they change."
+_NEW_SET_REMEDY = (
+    "Revert the change. Create a new set of Sentinels, and reference it from each instance when you change its `tls`."
+)
 
 
 class PodGroup(StrEnum):
     """The running Pods that a TLS change affects. The values are for display; compare with the members."""
 
     SERVERS = "the servers"
-    OWN_SENTINELS = "its Sentinels"
+    OWN_SENTINELS = "the instance's Sentinels"
     SHARED_SENTINELS = "the Sentinels"
 
 
-def refuse_other_language(place: Place, secret: str, running: Iterable[Object], who: PodGroup) -> None:
+def refuse_incompatible_tls(place: Place, secret: str, running: Iterable[Object], group: PodGroup) -> None:
     """Refuse to enable or disable TLS, or to switch to an untrusted CA, while Pods are running.
 
-    `secret` is the desired certificate Secret, or "" for no TLS. `running` are the running Pods of the group `who`.
+    `secret` is the desired certificate Secret, or "" for no TLS. `running` are the running Pods of `group`.
     Raises ChangeRefused or KubeError.
     """
     api = api_of(place)
     mounted = {mounted_certificates(pod) for pod in running}
-    refuse_change(mounted, secret, who)
+    refuse_tls_toggle(mounted, secret, group)
     for old_secret in mounted - {secret}:
         with suppress(SecretMissing):  # A missing Secret is reported elsewhere.
-            current, declared = (read_certificates(api, place.namespace, name) for name in (old_secret, secret))
-            refuse_strangers(current, declared, old_secret, who)
+            current, desired = (read_certificates(api, place.namespace, name) for name in (old_secret, secret))
+            refuse_untrusted_ca(current, desired, old_secret, group)
 
 
-def refuse_change(former: Collection[str], secret: str, who: PodGroup) -> None:
-    """Raise ChangeRefused if TLS is enabled or disabled. `former` are the mounted Secrets, with "" for none. Pure."""
-    if any(bool(old_secret) != bool(secret) for old_secret in former):
-        mismatch = "speak no TLS, and it is declared" if secret else "speak TLS, and none is declared"
+def refuse_tls_toggle(current: Collection[str], secret: str, group: PodGroup) -> None:
+    """Raise ChangeRefused if TLS is enabled or disabled. `current` are the mounted Secrets, with "" for none. Pure."""
+    if any(bool(old_secret) != bool(secret) for old_secret in current):
         raise ChangeRefused(
-            f"{who} {mismatch}: they can't change over one by one",
+            f"cannot {'enable' if secret else 'disable'} TLS while {group} are running",
+            cause="Pods with and without TLS cannot connect to each other during a rolling update",
             where="tls",
-            remedy=_NEW_SET_REMEDY if who is PodGroup.SHARED_SENTINELS else _PAUSE_FIRST_REMEDY,
+            remedy=_NEW_SET_REMEDY if group is PodGroup.SHARED_SENTINELS else _PAUSE_FIRST_REMEDY,
         )
 
 
-def refuse_strangers(former: Certificates, declared: Certificates, name: str, who: PodGroup = PodGroup.SERVERS) -> None:
+def refuse_untrusted_ca(
+    current: Certificates, desired: Certificates, name: str, group: PodGroup = PodGroup.SERVERS
+) -> None:
     """Raise ChangeRefused unless the current and the desired certificates are trusted by each other's CA. Pure.
 
-    `name` is the Secret that holds the current (`former`) certificates.
+    `name` is the Secret that holds the `current` certificates.
     """
-    if judge(declared).problem:
-        return  # `look_at_certificates` reports this.
-    if problem := judge(former).problem:
+    if judge(desired).problem:
+        return  # `check_certificates` reports this.
+    if problem := judge(current).problem:
         raise ChangeRefused(
-            f"{who} run with the certificate in Secret '{name}', which can't be used any more: {problem}",
-            where="tls.secretName",
-            remedy="Renew it in that Secret first, and give them two minutes to load it.",
+            f"{group} use the certificate in Secret '{name}', which is no longer usable",
+            where=CONFIG_PATH,
+            cause=problem,
+            remedy="Renew the certificate in that Secret first, and wait two minutes for the Pods to load it.",
         )
-    for verifier, peer in ((former, declared), (declared, former)):
+    for verifier, peer in ((current, desired), (desired, current)):
         problem = judge(Certificates(verifier.authority, peer.certificate, peer.key)).problem
         if problem:
             raise ChangeRefused(
-                f"{who} run with the certificates in Secret '{name}', and one of the two doesn't trust the other: "
-                f"{problem}",
-                where="tls.secretName",
-                remedy="Put both authorities into `ca.crt` of both Secrets first, and give them two minutes.",
+                f"the new certificate and the one that {group} use, in Secret '{name}', do not trust each other",
+                where=CONFIG_PATH,
+                cause=problem,
+                remedy="Add both CAs to `ca.crt` in both Secrets first, and wait two minutes for the Pods to load "
+                "them.",
             )

@@ -6,7 +6,7 @@ import pulumi
 import pytest
 
 from components import SentinelArgs, ValkeySentinel, make
-from components.args.defaults import INSTANCES, placed
+from components.args.defaults import INSTANCE_MODELS, to_args
 from tests.unit.components.recording import Program, record
 
 SAID = {
@@ -30,8 +30,8 @@ OF_PODS = {
 
 
 def program(architecture: str, **said: Any) -> Program:
-    instance = INSTANCES[architecture].model_validate({"architecture": architecture, **said})
-    return record(lambda: dict(make("sessions", placed(instance)).summary))
+    instance = INSTANCE_MODELS[architecture].model_validate({"architecture": architecture, **said})
+    return record(lambda: dict(make("sessions", to_args(instance)).summary))
 
 
 def placements(seen: Program) -> dict[str, dict[str, Any]]:
@@ -40,7 +40,7 @@ def placements(seen: Program) -> dict[str, dict[str, Any]]:
     return {name: {key: spec[key] for key in OF_PODS if key in spec} for name, spec in specs.items()}
 
 
-@pytest.mark.parametrize("architecture", INSTANCES)
+@pytest.mark.parametrize("architecture", INSTANCE_MODELS)
 def test_it_holds_for_all_pods_and_without_it_templates_say_nothing(architecture: str) -> None:
     before, after = program(architecture), program(architecture, **SAID)
     assert all(one == {} for one in placements(before).values())

@@ -3,7 +3,7 @@
 import pytest
 
 from components.config.versions import (
-    DEFAULT_LINE,
+    DEFAULT_VERSION,
     RELEASES,
     SETTINGS,
     image_of,
@@ -16,7 +16,7 @@ from components.config.versions import (
 
 
 def test_the_default() -> None:
-    assert image_of(DEFAULT_LINE) == "valkey/valkey:9.1.2"
+    assert image_of(DEFAULT_VERSION) == "valkey/valkey:9.1.2"
 
 
 @pytest.mark.parametrize("version", [*RELEASES, *RELEASES.values(), "9.1.0", "9.1.10", "8.1.1"])

@@ -8,7 +8,7 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.providers.test_providers import OBJECTS, props
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.errors import ApiUnreachable
-from valkeyctl.operations.preflight.checks import KubernetesTooOld, numbers_of, refuse_too_old
+from valkeyctl.operations.preflight.checks import KubernetesTooOld, check_kubernetes_version, parse_kubernetes_version
 from valkeyctl.providers.preflight import PreflightProvider
 
 
@@ -34,31 +34,31 @@ def tells(fake: FakeApi, version: dict[str, Any]) -> None:
     ],
 )
 def test_numbers(told: dict[str, str], numbers: tuple[int, int] | None) -> None:
-    assert numbers_of(told) == numbers
+    assert parse_kubernetes_version(told) == numbers
 
 
 def test_an_old_one_is_refused_with_both_versions(fake: FakeApi, api: Api) -> None:
     tells(fake, {"major": "1", "minor": "28", "gitVersion": "v1.28.15"})
     with pytest.raises(KubernetesTooOld, match=r"this Kubernetes is 1\.28, and an instance needs 1\.29 or newer"):
-        refuse_too_old(api)
+        check_kubernetes_version(api)
 
 
 @pytest.mark.parametrize("version", [{"gitVersion": "v1.29.0"}, {"gitVersion": "v1.35.1"}, {"gitVersion": "own"}])
 def test_others_are_not(fake: FakeApi, api: Api, version: dict[str, str]) -> None:
     tells(fake, version)
-    refuse_too_old(api)
+    check_kubernetes_version(api)
 
 
 @pytest.mark.parametrize("status", [403, 404, 503])
 def test_one_that_does_not_say_is_not_refused(fake: FakeApi, api: Api, status: int) -> None:
     fake.fault = lambda _method, path: status if path == "/version" else None
-    refuse_too_old(api)
+    check_kubernetes_version(api)
 
 
 def test_one_that_cannot_be_reached_is_not_taken_for_new(fake: FakeApi, api: Api) -> None:
     fake.close()
     with pytest.raises(ApiUnreachable):
-        refuse_too_old(api)
+        check_kubernetes_version(api)
 
 
 def test_prepare_refuses_at_preview_and_before_the_first_write(fake: FakeApi) -> None:

@@ -7,7 +7,7 @@ import pytest
 from tests.certificates import Authority
 from valkeyctl.dataplane.tls import Certificates
 from valkeyctl.operations.preflight.immutable import ChangeRefused
-from valkeyctl.operations.preflight.tls import PodGroup, refuse_change, refuse_strangers
+from valkeyctl.operations.preflight.tls import PodGroup, refuse_tls_toggle, refuse_untrusted_ca
 
 
 @pytest.mark.parametrize(
@@ -16,23 +16,23 @@ from valkeyctl.operations.preflight.tls import PodGroup, refuse_change, refuse_s
 )
 def test_servers_that_run_do_not_change_over(former: set[str], secret: str, told: str) -> None:
     with pytest.raises(ChangeRefused, match=told) as raised:
-        refuse_change(former, secret, PodGroup.SERVERS)
+        refuse_tls_toggle(former, secret, PodGroup.SERVERS)
     assert "`paused: true` first" in str(raised.value)
 
 
 @pytest.mark.parametrize(("former", "secret"), [(set(), "a"), (set(), ""), ({""}, ""), ({"a"}, "a"), ({"a"}, "b")])
 def test_where_nobody_runs_or_all_do_as_declared_nothing_is_refused(former: set[str], secret: str) -> None:
-    refuse_change(former, secret, PodGroup.SERVERS)
+    refuse_tls_toggle(former, secret, PodGroup.SERVERS)
 
 
 def test_another_authority_comes_beside_the_former_one_first(tmp_path: Path) -> None:
     one, other = Authority(tmp_path / "one"), Authority(tmp_path / "other")
     ours, again, theirs = (Certificates(*by.secret("a").values()) for by in (one, one, other))
-    refuse_strangers(ours, again, "a")
+    refuse_untrusted_ca(ours, again, "a")
     with pytest.raises(ChangeRefused, match="doesn't trust the other: unable to get local issuer certificate"):
-        refuse_strangers(ours, theirs, "a")
+        refuse_untrusted_ca(ours, theirs, "a")
     both = ours.authority + theirs.authority
-    refuse_strangers(
+    refuse_untrusted_ca(
         Certificates(both, ours.certificate, ours.key), Certificates(both, theirs.certificate, theirs.key), "a"
     )
 
@@ -43,8 +43,8 @@ def test_what_is_wrong_with_one_of_the_two_alone_is_no_lack_of_trust(tmp_path: P
     with pytest.raises(
         ChangeRefused, match="Secret 'a', which can't be used any more: certificate has expired"
     ) as raised:
-        refuse_strangers(Certificates(*ended.values()), Certificates(*fit.values()), "a")
+        refuse_untrusted_ca(Certificates(*ended.values()), Certificates(*fit.values()), "a")
     assert "Renew it in that Secret first" in str(raised.value)
     # The declared one is judged elsewhere, by its names, too.
     for unfit in (ended, {**fit, "tls.key": again["tls.key"]}):
-        refuse_strangers(Certificates(*fit.values()), Certificates(*unfit.values()), "a")
+        refuse_untrusted_ca(Certificates(*fit.values()), Certificates(*unfit.values()), "a")
