@@ -19,13 +19,13 @@ from typing import Any
 PAGE = Path(__file__).parent / "stack-config.md"
 sys.path.insert(0, str(Path(__file__).parents[2]))
 
-from components.args.rules import NODE_TIMEOUT_MS as NODE_TIMEOUT_RANGE  # noqa: E402
 from pydantic import BaseModel  # noqa: E402
 from pydantic.fields import FieldInfo  # noqa: E402
 from pydantic_core import PydanticUndefined  # noqa: E402
 
 from components.args.cluster import ClusterArgs, Migration, Rollout, Takeover  # noqa: E402
 from components.args.defaults import INSTANCE_MODELS  # noqa: E402
+from components.args.instance import NODE_TIMEOUT_MS as NODE_TIMEOUT_RANGE  # noqa: E402
 from components.args.instance import (  # noqa: E402
     Agent,
     Amounts,

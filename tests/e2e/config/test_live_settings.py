@@ -123,12 +123,13 @@ def test_an_instance_is_not_made_with_a_setting_that_its_server_refuses(sandbox:
     stack = sandbox.stack(config=small(replicas=0, config={"locale-collate": "xx_NOWHERE"}))
     failed = stack.up(expect=None)
     assert failed.code != 0
-    assert "nothing was written: Failed to configure LOCALE" in failed.output, "the server's own words"
+    assert "nothing was written" in failed.output
+    assert "Failed to configure LOCALE" in failed.output, "the server's own words"
     for kind in ("configmaps", "statefulsets", "jobs"):
         left = [item["metadata"]["name"] for item in kube.items(kind, stack.namespace)]
         assert [name for name in left if name.startswith(INSTANCE)] == [], kind
     stack.configure({INSTANCE: small(replicas=0, config={"locale-collate": "C", "tcp-backlog": 100})})
     result = stack.up()
-    assert "could not be tried" not in result.output
+    assert "skipped the config dry run" not in result.output
     assert told(kube, stack.namespace, "tcp-backlog") == {"100"}
     probe.assert_ready(kube, stack.namespace, INSTANCE, replicas=0)

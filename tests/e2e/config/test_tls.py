@@ -41,7 +41,7 @@ def test_a_cluster_speaks_nothing_else_and_takes_renewed_certificates(
     assert "unreachable" not in status.lower()
 
     stack.configure({INSTANCE: small(shards=4)})
-    assert "the servers speak TLS, and none is declared" in stack.run("preview", expect=-1).output
+    assert "cannot disable TLS while the servers are running" in stack.run("preview", expect=-1).output
 
 
 def test_sentinels_speak_it_too_and_start_anew_with_a_renewed_certificate(

@@ -61,7 +61,7 @@ def test_deleted_statefulset_is_made_again_around_its_pods(formed: Formed, kube:
         status = formed.stack.valkeyctl("status", "--namespace", formed.namespace)
         assert "leave the Pods that are still there" in status
         formed.stack.configure({INSTANCE: {**formed.config, "shards": 2, "allowFewShards": True}})
-        assert "Declare the instance as it was" in formed.stack.run("preview", expect=-1).output
+        assert "cannot remove or pause orphaned Pods" in formed.stack.run("preview", expect=-1).output
         formed.stack.configure({INSTANCE: formed.config})
         formed.stack.up()
     after = probe.assert_ready(kube, formed.namespace, INSTANCE)

@@ -145,7 +145,7 @@ def test_replica_and_failover_become_each_other_in_place(sandbox: Sandbox, kube:
 
     dataset.stack.configure({INSTANCE: {"architecture": "cluster"}})
     refused = dataset.stack.run("preview", expect=-1)
-    assert f"{INSTANCE} is a replica instance, and cluster is declared" in refused.output
+    assert f"cannot change {INSTANCE} from replica to cluster" in refused.output
     assert "copy the data" in refused.output
     assert "Traceback" not in refused.output
     assert objects(kube, dataset.namespace) == previous

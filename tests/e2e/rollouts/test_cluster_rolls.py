@@ -114,7 +114,7 @@ def test_a_setting_that_could_not_be_tried_stops_a_roll_at_the_first_and_is_corr
     allow_no_jobs(kube, namespace)
     stack.configure({INSTANCE: tiny(version="9.1", config={"locale-collate": "xx_NOWHERE"})})
     failed = stack.up(expect=-1, timeout_s=ROLL_S)
-    assert "could not be tried" in failed.output
+    assert "skipped the config dry run" in failed.output
     assert "Failed to configure LOCALE" in failed.output, "the server's own words"
     assert "will fail to start if they restart before this is fixed" in failed.output
     assert len(set(uids(kube, namespace).values()) - set(before.values())) == 1, "it stopped at the first"

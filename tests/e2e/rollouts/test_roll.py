@@ -145,7 +145,7 @@ def test_the_only_copies_are_replaced_with_consent_alone(sandbox: Sandbox, kube:
     before = uids(kube, sandbox.namespace)
     stack.configure({INSTANCE: tiny(replicas=0, restart="now")})
     refused = stack.run("preview", expect=-1)
-    assert "has the only copy of its shard's data" in refused.output
+    assert "holds the only copy of its data" in refused.output
     assert "allowDataLoss: true" in refused.output
     assert uids(kube, sandbox.namespace) == before
     result = roll(stack, tiny(replicas=0, restart="now", allowDataLoss=True))

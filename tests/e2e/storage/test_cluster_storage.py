@@ -29,7 +29,7 @@ def test_what_a_destroyed_cluster_lost_meanwhile_takes_consent(sandbox: Sandbox,
     stack.up()
     stack.destroy()
     stack.configure({INSTANCE: tiny(**kept)})
-    assert "Declare `shards: 2`" in stack.run("preview", expect=-1).output
+    assert "Set `shards: 2`" in stack.run("preview", expect=-1).output
     for ordinal in range(2):
         kube.delete("persistentvolumeclaims", sandbox.namespace, f"data-{INSTANCE}-s1-{ordinal}")
     stack.configure({INSTANCE: tiny(shards=2, **kept)})

@@ -81,7 +81,7 @@ def test_it_stops_keeps_and_comes_back(sandbox: Sandbox, kube: Kube) -> None:
     # A change that needs running servers is rejected while paused. Other changes take effect on resume.
     stack.configure({INSTANCE: {**config, "paused": True, "shards": 3}})
     refused = stack.run("preview", expect=-1)
-    assert "`shards` changes from 2 to 3 while the instance is paused" in refused.output
+    assert "`shards` from 2 to 3 while the instance is paused" in refused.output
     assert "Traceback" not in refused.output
 
     stack.configure({INSTANCE: {**config, "config": {"maxmemory-policy": "allkeys-lru"}}})

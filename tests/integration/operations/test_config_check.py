@@ -125,7 +125,7 @@ def test_one_that_stays_different_is_named_with_the_servers_words(scene: Scene) 
 
 def test_without_a_word_of_an_agent_its_log_is_pointed_to(scene: Scene) -> None:
     scene.tell(FIRST, hz="99")
-    with pytest.raises(SettingsDiffer, match="container agent"):
+    with pytest.raises(SettingsDiffer, match="-c agent"):
         scene.check()
 
 

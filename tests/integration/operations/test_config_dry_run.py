@@ -186,4 +186,4 @@ def test_where_no_server_can_be_started_it_is_told_and_goes_on(
 ) -> None:
     fake.fault = lambda method, path: 403 if method == "POST" and path.endswith("/jobs") else None
     PreflightProvider().update("valkey/sessions", starting(fake), starting(fake, **{"tcp-backlog": "100"}))
-    assert "could not be tried" in capfd.readouterr().err
+    assert "skipped the config dry run" in capfd.readouterr().err

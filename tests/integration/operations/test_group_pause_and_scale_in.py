@@ -109,13 +109,13 @@ def test_another_kind_is_refused_at_preview(stage: Stage, fake: FakeApi, archite
         fake.objects[DECLARED]["data"]["declared.json"] = json.dumps(told)
     (failure,) = PreflightProvider().check({}, declared(stage, architecture=architecture)).failures
     assert f"sessions is a {before} instance, and {architecture or 'cluster'} is declared" in failure.reason
-    assert "declare a new instance" in failure.reason
+    assert "create a new instance" in failure.reason
     assert "copy the data" in failure.reason
 
 
 @pytest.mark.parametrize(
     ("architecture", "told"),
-    [(None, "sessions is a replica instance, and cluster is declared"), ("replica", "an instance with storage is")],
+    [(None, "cannot change sessions from replica to cluster"), ("replica", "cannot remove persistence")],
 )
 def test_another_kind_is_told_before_another_storage(
     stage: Stage, fake: FakeApi, architecture: str | None, told: str
@@ -207,7 +207,7 @@ def test_what_a_paused_one_can_not_do_is_refused_before_anything_is_written(stag
     stage.update(persistent=True, paused=True)
     before, asked = declared(stage, paused=True), len(fake.seen)
     (failure,) = PreflightProvider().check(before, declared(stage, architecture="failover")).failures
-    assert "`architecture` changes from replica to failover with the `up` that ends the pause" in failure.reason
+    assert "`architecture` from replica to failover in the update that resumes" in failure.reason
     assert {method for method, _ in fake.seen[asked:]} == {"GET"}
     assert PreflightProvider().check(before, declared(stage)).failures == []
 
@@ -233,7 +233,7 @@ def test_the_role_moves_off_a_member_that_goes(stage: Stage, capsys: pytest.Capt
         assert prepare(stage, replicas=1.0)
         writer.await_more()
     told = capsys.readouterr().err
-    assert "to do: take out s0-2\n" in told
+    assert "to do: remove s0-2\n" in told
     assert "to do: switch over from s0-2 to s0-0" in told
     assert stage.roles()[FIRST] == "master"
     assert writer.lost(FIRST) == []

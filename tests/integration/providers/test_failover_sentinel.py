@@ -428,7 +428,7 @@ def test_sentinels_alone_keep_an_instance_from_another_language(stage: Stage, se
     tls = {"secretName": "certificates", "members": [], "services": []}
     inputs = prepared(stage, architecture="failover", sentinels=sentinel(), tls=tls)
     (failure,) = PreflightProvider().check({}, inputs).failures
-    assert "tls: its Sentinels speak no TLS, and it is declared" in failure.reason
+    assert "tls: cannot enable TLS while the instance's Sentinels" in failure.reason
     assert PreflightProvider().check({}, {**inputs, "tls": None}).failures == []
 
 

@@ -318,13 +318,13 @@ def test_outputs() -> None:
 
 @pytest.mark.parametrize("name", ["Sessions", "a" * 48, "x_y"])
 def test_a_name_that_can_t_be_one_ends_the_program_with_a_word(name: str) -> None:
-    with pytest.raises(pulumi.RunError, match="can't name a Valkey instance: an instance's name"):
+    with pytest.raises(pulumi.RunError, match="can't name a Valkey instance: an instance name"):
         record(lambda: dict(ValkeyCluster(name).summary))
 
 
 def test_a_secret_with_the_name_of_the_generated_one_is_refused() -> None:
     args = ClusterArgs(auth=Auth(password_secret=SecretKey(name="sessions-auth")))
-    with pytest.raises(pulumi.RunError, match="sessions-auth is the name of the Secret that would be generated"):
+    with pytest.raises(pulumi.RunError, match="sessions-auth is reserved for a generated Secret"):
         program(args)
 
 
@@ -431,7 +431,7 @@ def test_a_provider_that_leads_elsewhere_is_refused() -> None:
     def opts() -> pulumi.ResourceOptions:
         return pulumi.ResourceOptions(provider=kubernetes.Provider("mine", cluster="other"))
 
-    with pytest.raises(pulumi.RunError, match="name one that leads to that cluster"):
+    with pytest.raises(pulumi.RunError, match="set `context`"):
         program(None, opts)
     assert program(ClusterArgs(connection=Connection(context="other")), opts)["Preflight sessions"]
 
@@ -440,7 +440,7 @@ def test_a_provider_without_server_side_apply_is_refused() -> None:
     def opts() -> pulumi.ResourceOptions:
         return pulumi.ResourceOptions(provider=kubernetes.Provider("mine", enable_server_side_apply=False))
 
-    with pytest.raises(pulumi.RunError, match="volumes that were kept"):
+    with pytest.raises(pulumi.RunError, match="retained PVCs"):
         program(None, opts)
 
 

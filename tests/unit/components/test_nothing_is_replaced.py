@@ -217,7 +217,7 @@ def test_a_new_version_of_the_agent(own: bool, monkeypatch: pytest.MonkeyPatch) 
 @pytest.mark.parametrize("own", [False, True], ids=["our provider", "a provider of the program's own"])
 def test_objects_of_a_version_that_did_not_put_back(own: bool, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: FBT001
     with monkeypatch.context() as former:
-        former.setattr("components.manifests.metadata.PUT_BACK", {})
+        former.setattr("components.manifests.metadata.FORCE_APPLY", {})
         before = program({}, own=own)
     after = base(own=own)
     assert list(replaced(before, after)) == []

@@ -309,7 +309,7 @@ def test_its_certificate_need_not_speak_for_sentinels_of_others() -> None:
 
 def test_a_quorum_that_no_set_of_that_size_reaches_is_refused() -> None:
     shared = SentinelReference(name="shared")
-    with pytest.raises(pulumi.RunError, match=r"sessions: sentinel\.quorum = 4: there are 3 Sentinels"):
+    with pytest.raises(pulumi.RunError, match=r"sessions: sentinel\.quorum = 4: .* Sentinels, 3"):
         ValkeyFailover("sessions", FailoverArgs(sentinel=Sentinel(reference=shared, quorum=4)))
 
 

@@ -435,7 +435,7 @@ def test_a_namespace_that_is_there_is_used_as_it_is(api: Api, fake: FakeApi) -> 
     fake.put(NAMESPACE, {"metadata": {"labels": {"theirs": "yes"}}})
     assert not ensure_namespace(api, "valkey", OWNER, print)
     assert fake.objects[NAMESPACE]["metadata"]["labels"] == {"theirs": "yes"}
-    assert "was not created by this stack" in delete_namespace(api, "valkey", OWNER, print)
+    assert "this stack did not create it" in delete_namespace(api, "valkey", OWNER, print)
     assert NAMESPACE in fake.objects
 
 
@@ -449,9 +449,9 @@ def test_one_that_is_being_deleted_is_waited_for_and_said(api: Api, fake: FakeAp
     fake.put(NAMESPACE, owned(OWNER, status={"conditions": [{"status": "True", "message": "Some content remains"}]}))
     fake.objects[NAMESPACE]["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
     told: list[str] = []
-    with pytest.raises(ApiError, match="still being deleted after 0 s: Some content remains"):
+    with pytest.raises(ApiError, match="still terminating after 0 s: Some content remains"):
         ensure_namespace(api, "valkey", OWNER, told.append, wait_s=0)
-    assert told == ["waiting for namespace valkey, which is still being deleted"]
+    assert told == ["waiting for terminating namespace valkey to be deleted"]
 
 
 def test_contents_are_what_no_controller_and_no_namespace_brings(api: Api, fake: FakeApi) -> None:
@@ -500,7 +500,7 @@ def test_ours_stays_for_what_is_in_it(api: Api, fake: FakeApi, path: str) -> Non
 def test_ours_stays_where_its_contents_cannot_be_seen(api: Api, fake: FakeApi) -> None:
     fake.put(NAMESPACE, owned(OWNER))
     fake.fault = lambda _method, path: 403 if "/secrets" in path else None
-    assert "cannot be seen" in delete_namespace(api, "valkey", OWNER, print)
+    assert "cannot list its contents" in delete_namespace(api, "valkey", OWNER, print)
     assert NAMESPACE in fake.objects
 
 
@@ -520,4 +520,4 @@ def test_one_that_does_not_go_is_told(api: Api, fake: FakeApi) -> None:
     fake.put(NAMESPACE, owned(OWNER))
     fake.finalizers.add(NAMESPACE)
     told = delete_namespace(api, "valkey", OWNER, print, wait_s=0)
-    assert told == "namespace valkey is not gone after 0 s: its contents are still being deleted"
+    assert told == "namespace valkey is still terminating after 0 s: its contents are still being deleted"

@@ -71,7 +71,7 @@ def test_a_pod_that_never_starts_is_not_waited_for_for_ever(
 ) -> None:
     monkeypatch.setattr(trials, "DRY_RUN_TIMEOUT_S", 0.4)
     TrialNode(fake, lambda _spec: pending(*waiting("ContainerCreating")))
-    assert run_dry_run_job(api, trial(), nobody) == Outcome(skip_reason="its Pod didn't start within 0 s")
+    assert run_dry_run_job(api, trial(), nobody) == Outcome(skip_reason="the dry-run Pod did not start within 0 s")
 
 
 def test_it_ends_with_whom_it_works_for_and_leaves_nothing(api: Api, fake: FakeApi) -> None:

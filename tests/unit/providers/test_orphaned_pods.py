@@ -45,7 +45,7 @@ def test_declared_as_before_they_are_taken_up_and_that_is_told(
 ) -> None:
     orphan_shard(fake)
     assert refusals(declared(fake), declared(fake, 3, replicas=2.0)) == ""
-    assert "without their StatefulSet: sessions-s1-0, sessions-s1-1." in capsys.readouterr().err
+    assert "without a StatefulSet: sessions-s1-0, sessions-s1-1." in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ def test_a_change_by_which_servers_go_waits_for_their_statefulset(
 ) -> None:
     orphan_shard(fake)
     told = refusals(declared(fake), declared(fake, **change))
-    assert "Declare the instance as it was" in told
+    assert "cannot remove or pause orphaned Pods" in told
     assert f"`kubectl -n valkey delete pod {dropped}`" in told
 
 

@@ -113,7 +113,7 @@ def test_an_instance_is_not_left_behind_in_another_kubernetes_cluster(fake: Fake
         former.put(SECRET, owned(OWNER))
         (failure,) = PreflightProvider().check(before, news).failures
         assert "kubernetes.kubeconfig" in failure.reason
-        assert "make a new stack" in failure.reason
+        assert "create a new stack" in failure.reason
     finally:
         former.close()
     assert len(PreflightProvider().check(before, news).failures) == 1, "it doesn't answer, and may have it still"
@@ -180,7 +180,7 @@ def test_storage_that_may_have_data_stays_as_it_is(fake: FakeApi, status: dict[s
         fake.put(STATUS, status)
     fake.put(SET, made(workload))
     (failure,) = PreflightProvider().check(props(fake, **stored("fast")), props(fake, **stored("standard"))).failures
-    assert "the class standard is declared where the volumes are of the class fast" in failure.reason
+    assert "StorageClass from fast to standard" in failure.reason
     assert "delete" not in failure.reason
 
 
@@ -281,7 +281,7 @@ def test_an_instance_that_only_looks_like_this_stacks_is_taken_over_with_a_warni
 
     def warned(olds: dict[str, Any]) -> bool:
         assert PreflightProvider().check(olds, news).failures == []
-        return "choose another name for your stack" in capsys.readouterr().err
+        return "rename your stack" in capsys.readouterr().err
 
     assert not warned({}), "a new one"
     fake.put(SET, workload)
@@ -344,7 +344,7 @@ def test_a_cluster_comes_back_with_no_fewer_shards_than_had_slots(fake: FakeApi)
     destroyed(fake, InstanceStatus("Ready", formed=True, layout=LAYOUT))
     (failure,) = PreflightProvider().check({}, of_shards(fake, 3)).failures
     assert "slots 12288-16383 of shard 3 would be lost" in failure.reason
-    assert "Declare `shards: 4`" in failure.reason
+    assert "Set `shards: 4`" in failure.reason
     for shards in (4, 5):
         assert PreflightProvider().check({}, of_shards(fake, shards)).failures == []
 
@@ -357,7 +357,7 @@ def test_another_architecture_finds_no_volumes_of_the_former_one(fake: FakeApi) 
         for path in claims:
             fake.objects[path]["metadata"]["labels"] = {"app.kubernetes.io/component": before}
         (failure,) = PreflightProvider().check({}, of_shards(fake, 4, architecture=after)).failures
-        assert f"are of a {before} instance, and {after} is declared" in failure.reason
+        assert f"as a {after} instance on the retained PVCs of a {before} instance" in failure.reason
         assert "kubectl -n valkey delete pvc data-sessions-s0-0 data-sessions-s1-0" in failure.reason
         for path in claims:
             fake.objects[path]["metadata"]["labels"] = {"app.kubernetes.io/component": after}
@@ -372,7 +372,7 @@ def test_a_cluster_comes_back_with_the_volumes_of_its_last_primaries(fake: FakeA
     destroyed(fake, InstanceStatus("Ready", formed=True, layout=LAYOUT, primaries=primaries))
     (failure,) = PreflightProvider().check({}, of_shards(fake, 4, replicas=0.0)).failures
     assert "s2-1 was the primary" in failure.reason
-    assert "Declare `replicas: 1`" in failure.reason
+    assert "Set `replicas: 1`" in failure.reason
     assert PreflightProvider().check({}, of_shards(fake, 4, replicas=1.0)).failures == []
     fake.remove(claim)
     assert PreflightProvider().check({}, of_shards(fake, 4, replicas=0.0)).failures == []
@@ -402,7 +402,7 @@ def test_a_dataset_comes_back_with_the_volume_of_its_last_primary(fake: FakeApi)
     assert refusals(1) == []
     (reason,) = refusals(0)
     assert "data-sessions-s0-1 has the newest data" in reason
-    assert "Declare `replicas: 1`" in reason
+    assert "Set `replicas: 1`" in reason
     status = InstanceStatus("Ready", owner=OWNER, formed=True, primaries={"s0": "sessions-s0-1"})
     data = {key: value for key, value in render_status(status).items() if value is not None}
     fake.put(STATUS, {**owned(OWNER), "data": data})
@@ -464,11 +464,11 @@ RUNS, RESTS = (
 @pytest.mark.parametrize(
     ("policies", "status", "told"),
     [
-        ([], None, "it has no volumes, so that its data goes for good"),
-        (["Retain", "Retain"], None, "its data stays, on 2 volumes, as `reclaimPolicy` has it"),
-        (["Retain"], RUNS, "its data goes for good: it isn't written to its 1 volume"),
-        (["Retain"], RESTS, "its data stays, on 1 volume, as `reclaimPolicy` has it"),
-        (["Delete"], None, "its data goes for good, with 1 volume"),
+        ([], None, "its data is permanently deleted, because it has no PVCs"),
+        (["Retain", "Retain"], None, "its data is retained on 2 PVCs"),
+        (["Retain"], RUNS, "its data is permanently deleted, because it is not persisted to its 1 PVC"),
+        (["Retain"], RESTS, "its data is retained on 1 PVC"),
+        (["Delete"], None, "its data and 1 PVC are permanently deleted"),
     ],
 )
 def test_a_preview_says_what_becomes_of_the_data_of_an_instance_that_is_not_declared_any_more(
@@ -491,7 +491,7 @@ def test_a_preview_says_what_becomes_of_the_data_of_an_instance_that_is_not_decl
         return capsys.readouterr().err
 
     stack = OWNER.rpartition("/")[0]
-    assert f"to do: delete sessions, which isn't declared any more: {told}" in said(stack, "cache")
+    assert f"to do: delete sessions, which is no longer in the stack: {told}" in said(stack, "cache")
     assert said(stack, "cache", "sessions") == ""
     assert said("acme/valkey/other") == ""
     fake.fault = lambda _method, _path: 503
@@ -509,7 +509,7 @@ def test_sentinels_that_another_instance_has_still_are_not_deleted(fake: FakeApi
         return [one.reason for one in NamespaceProvider().check({}, declared).failures]
 
     (refused,) = refusals("cache", watched="sessions")
-    assert refused.startswith("valkey:instances.cache.sentinel.reference.name: cache is watched by the Sentinels of ")
+    assert refused.startswith("valkey:instances.cache.sentinel.reference.name: cache references the Sentinels of ")
     assert refusals("cache", "sessions", watched="sessions") == []
     (refused,) = refusals("cache", watched="of-another-program")
     assert "has no Sentinels that belong to of-another-program. Correct the name" in refused

@@ -231,7 +231,7 @@ def test_a_user_error_has_no_traceback_but_a_bug_does(fake_engine: FakeEngine) -
     with provider_process(fake_engine.address) as (_process, stub):
         with pytest.raises(grpc.RpcError) as user_error:
             create(stub, action="user error")
-        assert user_error.value.details() == str(USER_ERROR)
+        assert user_error.value.details() == USER_ERROR.render()
         with pytest.raises(grpc.RpcError) as bug:
             create(stub, action="bug")
         assert "Traceback (most recent call last)" in bug.value.details()

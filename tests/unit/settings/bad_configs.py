@@ -66,8 +66,8 @@ BAD: dict[str, Bad] = {
     # Pause.
     "paused without persistence": _bad(
         {"paused": True},
-        ".paused = true: its data is in the memory of its Pods and would go with them; only an instance with "
-        "persistence rests. Remove paused, or make a new instance with persistence",
+        ".paused = true: requires persistence, because stopping the Pods would lose their data; remove paused, or "
+        "create a new instance with persistence",
     ),
     "paused as text": _bad({"paused": "yes", "persistence": VOLUME}, '.paused = "yes": must be true or false'),
     "pause for a time": _bad({"pausedUntil": 1}, ".pausedUntil = 1: unknown key, did you mean paused?"),
@@ -110,8 +110,8 @@ BAD: dict[str, Bad] = {
     ),
     "a time on nodes that evict nobody": _bad(
         {"tolerations": [{"key": "a", "effect": "NoSchedule", "tolerationSeconds": 9}]},
-        ".tolerations[0].tolerationSeconds = 9: only effect: NoExecute takes Pods off a node; write that, or remove "
-        "this",
+        ".tolerations[0].tolerationSeconds = 9: requires effect: NoExecute; set that effect or remove "
+        "tolerationSeconds",
     ),
     "priority as a number": _bad({"priorityClassName": 1000}, ".priorityClassName = 1000: must be a string"),
     "Secrets of a registry as a Pod has them": _bad(
@@ -131,7 +131,7 @@ BAD: dict[str, Bad] = {
     # SlotAssignment.
     "unknown architecture": _bad(
         {"architecture": "clusters"},
-        '.architecture = "clusters": must be cluster, failover, replica, did you mean cluster?',
+        '.architecture = "clusters": must be one of cluster, failover, replica, did you mean cluster?',
     ),
     "architecture of another type": _bad({"architecture": 1}, f".architecture = 1: {ARCHITECTURES}"),
     "architecture of Sentinels": _bad({"architecture": "sentinel"}, f'.architecture = "sentinel": {ARCHITECTURES}'),
@@ -227,8 +227,8 @@ BAD: dict[str, Bad] = {
     ),
     "image without tag": _bad(
         {"image": "mirror.example:5000/valkey"},
-        '.image = "mirror.example:5000/valkey": names no tag and no digest, so it would mean another version tomorrow; '
-        "write mirror.example:5000/valkey:9.1.2",
+        '.image = "mirror.example:5000/valkey": must have a tag or digest to pin the version, such as '
+        "mirror.example:5000/valkey:9.1.2",
     ),
     "no image reference": _bad(
         {"image": "Valkey 9.1"}, '.image = "Valkey 9.1": must be an image reference, such as valkey/valkey:9.1.2'
@@ -238,16 +238,14 @@ BAD: dict[str, Bad] = {
         f""".image = "redis:6.2.1": Valkey before 8.0 is not supported; supported versions: {VERSIONS}""",
     ),
     # Settings of the server.
-    "config as text": _bad(
-        {"config": "hz 10"}, '.config = "hz 10": must be a map with the keys the server\'s settings'
-    ),
+    "config as text": _bad({"config": "hz 10"}, '.config = "hz 10": must be a map of valkey.conf settings'),
     "owned setting": _bad(
         {"config": {"cluster-enabled": "no"}},
         '.config.cluster-enabled = "no": is reserved: cluster mode is determined by `architecture`',
     ),
     "owned by pattern": _bad(
         {"config": {"cluster-announce-ip": "10.0.0.1"}},
-        '.config.cluster-announce-ip = "10.0.0.1": is reserved: each Pod announces its own name and address',
+        '.config.cluster-announce-ip = "10.0.0.1": is reserved: each Pod announces its own host name and address',
     ),
     "port": _bad(
         {"config": {"port": 7000}},
@@ -261,18 +259,17 @@ BAD: dict[str, Bad] = {
     "TLS without certificates": _bad({"tls": {}}, ".tls.secretName: is required"),
     "password": _bad(
         {"config": {"requirepass": "hunter2"}},
-        ".config.requirepass = (hidden): is reserved: a password never stands in a stack config; name a "
-        "Secret under auth",
+        ".config.requirepass = (hidden): is reserved: passwords do not belong in the stack config; use "
+        "`auth.passwordSecret`",
     ),
     "password under its old name": _bad(
         {"config": {"masterauth": "hunter2"}},
-        ".config.masterauth = (hidden): is reserved: a password never stands in a stack config; name a "
-        "Secret under auth",
+        ".config.masterauth = (hidden): is reserved: passwords do not belong in the stack config; use "
+        "`auth.passwordSecret`",
     ),
     "directive": _bad(
         {"config": {"rename-command": "FLUSHALL x"}},
-        '.config.rename-command = "FLUSHALL x": is reserved: probes and `pulumi up` need the commands '
-        "under their names",
+        '.config.rename-command = "FLUSHALL x": is reserved: probes and `pulumi up` use the standard command names',
     ),
     "typo in a setting": _bad(
         {"config": {"maxmemory_policy": "allkeys-lru"}},
@@ -288,7 +285,7 @@ BAD: dict[str, Bad] = {
     ),
     "atomic moves of old servers": _bad(
         {"version": "8.1", "migration": {"method": "atomic"}},
-        '.migration.method = "atomic": servers before 9.0 can\'t move slots by themselves; leave it out, or say auto',
+        '.migration.method = "atomic": atomic slot migration requires Valkey 9.0 or later; omit the key or use auto',
     ),
     "old name": _bad(
         {"config": {"slave-priority": 1}}, '.config.slave-priority = "1": is a legacy name; use replica-priority'
@@ -330,8 +327,8 @@ BAD: dict[str, Bad] = {
     ),
     "buffer limit of an unknown class": _bad(
         {"config": {"client-output-buffer-limit": "replicas 256mb 64mb 60"}},
-        '.config.client-output-buffer-limit = "replicas 256mb 64mb 60": has no client class replicas: normal, replica, '
-        "pubsub, did you mean replica?",
+        '.config.client-output-buffer-limit = "replicas 256mb 64mb 60": unknown client class replicas; must be one of '
+        "normal, replica, pubsub, did you mean replica?",
     ),
     "buffer limit too short": _bad(
         {"config": {"client-output-buffer-limit": "replica 256mb"}},
@@ -356,8 +353,8 @@ BAD: dict[str, Bad] = {
     # Memory and resources.
     "maxmemory above the limit": _bad(
         {"resources": {"limits": {"memory": "128Mi"}}, "config": {"maxmemory": "1gb"}},
-        '.config.maxmemory = "1gb": must be below the memory limit; the limit is 128Mi, and without a word maxmemory '
-        "is 75% of the limit",
+        '.config.maxmemory = "1gb": must be below the memory limit; the limit is 128Mi; omit maxmemory to use the '
+        "default, 75% of the limit",
     ),
     "maxmemory without its unit": _bad(
         {"config": {"maxmemory": 200}}, '.config.maxmemory = "200": 200 bytes; did you mean 200mb?'
@@ -376,8 +373,8 @@ BAD: dict[str, Bad] = {
     ),
     "maxmemory without bound": _bad(
         {"persistence": VOLUME, "config": {"maxmemory": 0}},
-        '.config.maxmemory = "0": 0 means unlimited, so the server would be OOM-killed; the limit is 256Mi, and '
-        "without a word maxmemory is 60% of the limit",
+        '.config.maxmemory = "0": 0 means unlimited, so the server would be OOM-killed; the limit is 256Mi; omit '
+        "maxmemory to use the default, 60% of the limit",
     ),
     "request above the limit": _bad(
         {"resources": {"requests": {"memory": "256Mi", "cpu": 2}, "limits": {"memory": "128Mi", "cpu": "1500m"}}},
@@ -474,8 +471,8 @@ BAD: dict[str, Bad] = {
     ),
     "Secret of the generated one's name": _bad(
         {"auth": {"passwordSecret": {"name": "sessions-auth"}}},
-        ".auth.passwordSecret.name = (hidden): sessions-auth is the name of the Secret that would be generated; call "
-        "yours otherwise",
+        ".auth.passwordSecret.name = (hidden): sessions-auth is reserved for a generated Secret; give your Secret "
+        "another name",
     ),
     # The agent.
     "agent's image without tag": _bad(
@@ -494,7 +491,7 @@ BAD: dict[str, Bad] = {
         {"agent": {"resources": {"requests": {"cpu": 1}, "limits": {"cpu": "500m"}}}},
         '.agent.resources.requests.cpu = "1": must not exceed the limit of 500m',
     ),
-    "agent's log in another form": _bad({"agent": {"log": "yaml"}}, '.agent.log = "yaml": must be a string or json'),
+    "agent's log in another form": _bad({"agent": {"log": "yaml"}}, '.agent.log = "yaml": must be text or json'),
     "agent as an image": _bad(
         {"agent": "python:3.13"}, '.agent = "python:3.13": must be a map with the keys image, resources, heal, log'
     ),

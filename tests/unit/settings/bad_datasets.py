@@ -124,7 +124,7 @@ BAD_DATASETS: dict[str, Bad] = {
     # Settings of the server.
     "cluster's setting in a dataset": _replica(
         {"config": {"cluster-node-timeout": 3000}},
-        '.config.cluster-node-timeout = "3000": is reserved: it is a cluster\'s; only `architecture: cluster` has it',
+        '.config.cluster-node-timeout = "3000": is reserved: it applies only to `architecture: cluster`',
     ),
     "replicas to write under config": _failover(
         {"config": {"min-replicas-to-write": 1}},
@@ -132,16 +132,16 @@ BAD_DATASETS: dict[str, Bad] = {
     ),
     "priority under config": _failover(
         {"config": {"replica-priority": 10}},
-        '.config.replica-priority = "10": is reserved: who is promoted is chosen by who has most of the data',
+        '.config.replica-priority = "10": is reserved: the replica with the newest data is always promoted',
     ),
     "Secret of the Sentinels' name": _failover(
         {"auth": {"passwordSecret": {"name": "sessions-sentinel"}}},
-        ".auth.passwordSecret.name = (hidden): sessions-sentinel is the name of the Secret that would be generated; "
-        "call yours otherwise",
+        ".auth.passwordSecret.name = (hidden): sessions-sentinel is reserved for a generated Secret; give your Secret "
+        "another name",
     ),
     "dataset paused without persistence": _replica(
         {"paused": True},
-        ".paused = true: its data is in the memory of its Pods and would go with them; only an instance with "
-        "persistence rests. Remove paused, or make a new instance with persistence",
+        ".paused = true: requires persistence, because stopping the Pods would lose their data; remove paused, or "
+        "create a new instance with persistence",
     ),
 }

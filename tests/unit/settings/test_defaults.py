@@ -163,8 +163,8 @@ def test_without_the_defaults_architecture_an_instance_is_a_cluster() -> None:
         (
             {"config": {"cluster-node-timeout": 9000}},
             (
-                'valkey:defaults.config.cluster-node-timeout = "9000": is reserved: it is a cluster\'s; '
-                "only `architecture: cluster` has it"
+                'valkey:defaults.config.cluster-node-timeout = "9000": is reserved: it applies only to `architecture: '
+                "cluster`"
             ),
         ),
         (
@@ -186,4 +186,4 @@ def test_an_architecture_may_be_a_default() -> None:
 @pytest.mark.parametrize("key", ["primary", "handover", "primaries", "slots"])
 def test_what_belongs_to_one_instance_is_no_default(key: str) -> None:
     lines = parsed({key: 1}, {"a": {"architecture": "replica"}})[0]
-    assert any(line.startswith(f"valkey:defaults.{key} = 1: ") and "belong" in line for line in lines)
+    assert any(line.startswith(f"valkey:defaults.{key} = 1: ") and "cannot be a default" in line for line in lines)

@@ -150,8 +150,8 @@ def test_sentinels_of_another_program() -> None:
         (
             {"a": {"architecture": "failover", "sentinel": {"reference": {"name": "b"}}}, "b": {}},
             (
-                'valkey:instances.a.sentinel.reference.name = "b": is an instance of this stack that has no Sentinels '
-                "of its own"
+                'valkey:instances.a.sentinel.reference.name = "b": refers to an instance of this stack that has no '
+                "Sentinels of its own"
             ),
         ),
         (
@@ -167,13 +167,13 @@ def test_sentinels_of_another_program() -> None:
                 "b": {"architecture": "failover", "sentinel": {"replicas": 5}},
             },
             (
-                "valkey:instances.a.sentinel.quorum = 2: a majority of 5 is 3; set allowSmallQuorum: true to have "
-                "fewer decide"
+                "valkey:instances.a.sentinel.quorum = 2: a majority of 5 is 3; set allowSmallQuorum: true to allow a "
+                "smaller quorum"
             ),
         ),
         (
             {"a": {"architecture": "failover", "sentinel": {"reference": {"name": "elsewhere"}, "quorum": 4}}},
-            "valkey:instances.a.sentinel.quorum = 4: there are 3 Sentinels",
+            "valkey:instances.a.sentinel.quorum = 4: must not exceed the number of Sentinels, 3",
         ),
         (
             {
@@ -181,8 +181,8 @@ def test_sentinels_of_another_program() -> None:
                 "b": {"architecture": "failover", "paused": True, "persistence": {"size": "1Gi"}},
             },
             (
-                'valkey:instances.a.sentinel.reference.name = "b": b is paused, and its Sentinels rest with it; pause '
-                "this one too, or none"
+                'valkey:instances.a.sentinel.reference.name = "b": b is paused, which stops its Sentinels; pause both '
+                "instances or neither"
             ),
         ),
         (
@@ -190,7 +190,7 @@ def test_sentinels_of_another_program() -> None:
             (
                 f'valkey:instances.{"a" * 44} = "{"a" * 44}": the name of an owner of Sentinels must have at most 43 '
                 "characters, "
-                "this one has 44 (the StatefulSet name, <name>-sentinel, is limited to 52)"
+                "but has 44 (the StatefulSet name, <name>-sentinel, is limited to 52)"
             ),
         ),
     ],

@@ -42,7 +42,7 @@ def test_quantity(text: str, value: Fraction) -> None:
     "text", ["", " ", "1 Gi", "1gi", "1GB", "-1", "+1", "1,5", "Gi", "1e", "1e3Mi", "0x10", "1e99"]
 )
 def test_not_a_quantity(text: str) -> None:
-    with pytest.raises(ValueError, match="not a quantity"):
+    with pytest.raises(ValueError, match="Kubernetes quantity"):
         quantity(text)
 
 
@@ -61,7 +61,7 @@ def test_memory(text: str, value: int) -> None:
 
 @pytest.mark.parametrize("text", ["", "-1", "1.5gb", "1 gb", "1Mi", "gb", "1tb", "9223372036854775808"])
 def test_not_memory(text: str) -> None:
-    with pytest.raises(ValueError, match=r"not a memory value|more than the server"):
+    with pytest.raises(ValueError, match="Valkey memory value"):
         memory_bytes(text)
 
 

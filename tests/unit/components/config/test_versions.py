@@ -28,7 +28,7 @@ def test_known_versions(version: str) -> None:
 
 @pytest.mark.parametrize("version", ["9", "9.0.3", "9.1.03", "9.10", "latest", "", "v9.1"])
 def test_unknown_versions(version: str) -> None:
-    assert "not a version that is known here" in version_problem(version)
+    assert "unknown version" in version_problem(version)
 
 
 @pytest.mark.parametrize(
@@ -51,12 +51,12 @@ def test_what_a_reference_tells(image: str, version: tuple[int, int] | None, lab
 
 @pytest.mark.parametrize("image", ["", "Valkey:9", "valkey:9 1", "valkey:", "a//b:1", "valkey@sha256:abc", "-a:1"])
 def test_no_reference(image: str) -> None:
-    assert "not an image reference" in image_problem(image)
+    assert "must be an image reference" in image_problem(image)
 
 
 def test_without_tag_or_too_old() -> None:
-    assert "names no tag" in image_problem("valkey/valkey")
-    assert "before 8.0 isn't supported" in image_problem("valkey/valkey:7.2.5")
+    assert "must have a tag" in image_problem("valkey/valkey")
+    assert "before 8.0 is not supported" in image_problem("valkey/valkey:7.2.5")
 
 
 @pytest.mark.parametrize("image", ["valkey/valkey:unstable", "valkey/valkey:9.0.1"])

@@ -39,7 +39,7 @@ def test_numbers(told: dict[str, str], numbers: tuple[int, int] | None) -> None:
 
 def test_an_old_one_is_refused_with_both_versions(fake: FakeApi, api: Api) -> None:
     tells(fake, {"major": "1", "minor": "28", "gitVersion": "v1.28.15"})
-    with pytest.raises(KubernetesTooOld, match=r"this Kubernetes is 1\.28, and an instance needs 1\.29 or newer"):
+    with pytest.raises(KubernetesTooOld, match=r"1\.28 is not supported.* 1\.29 or later"):
         check_kubernetes_version(api)
 
 
@@ -65,8 +65,8 @@ def test_prepare_refuses_at_preview_and_before_the_first_write(fake: FakeApi) ->
     tells(fake, {"gitVersion": "v1.28.15"})
     news = props(fake, objects=OBJECTS)
     (failure,) = PreflightProvider().check({}, news).failures
-    assert "this Kubernetes is 1.28" in failure.reason
-    assert "Upgrade the cluster" in failure.reason
+    assert "Kubernetes 1.28 is not supported" in failure.reason
+    assert "Upgrade the Kubernetes cluster" in failure.reason
     for attempt in (lambda: PreflightProvider().create(news), lambda: PreflightProvider().update("id", news, news)):
         with pytest.raises(KubernetesTooOld):
             attempt()

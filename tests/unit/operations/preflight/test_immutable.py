@@ -76,7 +76,7 @@ def test_more_and_fewer_replicas_are_fine(replicas: float) -> None:
 def test_replacing_the_only_copies_in_memory_takes_consent() -> None:
     alone = inputs(replicas=0.0, workload_revision="a")
     refuse_unsafe(alone, alone, None)
-    with pytest.raises(ChangeRefused, match="all of it would be gone") as raised:
+    with pytest.raises(ChangeRefused, match="would lose all data") as raised:
         refuse_unsafe(alone, {**alone, "workload_revision": "b"}, None)
     # Its namespace was deleted by hand: nobody holds anything.
     refuse_unsafe(alone, {**alone, "workload_revision": "b"}, None, runs=False)
@@ -96,7 +96,7 @@ def test_replacing_pods_whose_data_stays_is_fine(more: dict[str, Any]) -> None:
 
 def test_a_volume_that_is_written_to_only_from_now_on_protects_nothing_yet() -> None:
     alone = inputs(replicas=0.0, workload_revision="a", persistent=False)
-    with pytest.raises(ChangeRefused, match="nothing written to volumes"):
+    with pytest.raises(ChangeRefused, match="without replicas or persistence"):
         refuse_unsafe(alone, {**alone, "workload_revision": "b", "persistent": True}, None)
     refuse_unsafe(alone, {**alone, "persistent": True}, None)
 
@@ -110,7 +110,7 @@ def test_the_layout_that_it_has_may_be_declared() -> None:
 @pytest.mark.parametrize(
     ("slots", "told"),
     [
-        ({"0": "0-16383"}, "1 shards have slots where 3 are declared"),
+        ({"0": "0-16383"}, "entries for 1 shards, but `shards` is 3"),
         ({"0": "0-1", "1": "2-3", "2": "5-16383"}, "slots 4 are not assigned"),
         ({"a": "0-16383"}, "names shards by number"),
     ],
@@ -141,21 +141,21 @@ def of_a_dataset(*, paused: bool, **more: Any) -> dict[str, Any]:
 
 
 SHAPES: dict[str, tuple[dict[str, Any], str, str]] = {
-    "more shards": ({"shards": 4.0}, "shards", "`shards` changes from 3 to 4"),
-    "fewer replicas": ({"replicas": 0.0}, "replicas", "`replicas` changes from 1 to 0"),
+    "more shards": ({"shards": 4.0}, "shards", "`shards` from 3 to 4"),
+    "fewer replicas": ({"replicas": 0.0}, "replicas", "`replicas` from 1 to 0"),
     "other slots": (
         {"slots": {"0": "0-5461", "1": "5462-10921", "2": "10922-16383"}},
         "slots",
-        "slots change their shards",
+        "the slot layout",
     ),
-    "another version": ({"version": "9.1.2"}, "version", "the version changes from 8.1.8 to 9.1.2"),
+    "another version": ({"version": "9.1.2"}, "version", "the version from 8.1.8 to 9.1.2"),
 }
 OF_A_DATASET: dict[str, tuple[dict[str, Any], str, str]] = {
-    "more replicas": ({"replicas": 3.0}, "replicas", "`replicas` changes from 1 to 3"),
+    "more replicas": ({"replicas": 3.0}, "replicas", "`replicas` from 1 to 3"),
     "another architecture": (
         {"architecture": "replica"},
         "architecture",
-        "`architecture` changes from failover to replica",
+        "`architecture` from failover to replica",
     ),
 }
 WHEN = pytest.mark.parametrize(
@@ -164,11 +164,11 @@ WHEN = pytest.mark.parametrize(
         (
             False,
             True,
-            "with the `up` that pauses the instance",
-            "Change it first, and pause with the `pulumi up` after",
+            "in the update that pauses the instance",
+            "Apply this change first",
         ),
-        (True, True, "while the instance is paused", "Unpause it first"),
-        (True, False, "with the `up` that ends the pause", "Unpause it first"),
+        (True, True, "while the instance is paused", "Revert the change and resume"),
+        (True, False, "in the update that resumes the instance", "Revert the change and resume"),
     ],
     ids=["pausing", "paused", "resuming"],
 )
@@ -197,9 +197,9 @@ def test_what_takes_running_servers_is_refused_beside_a_pause(
 def test_an_up_that_did_not_come_to_its_end_hides_no_pause() -> None:
     """The old inputs are those of the last `up` that began, and the status of the last that brought something about."""
     resumed, other = of_a_dataset(paused=False), of_a_dataset(paused=False, replicas=2.0)
-    with pytest.raises(ChangeRefused, match="ends the pause"):
+    with pytest.raises(ChangeRefused, match="resumes the instance"):
         refuse_unsafe(resumed, other, standing(paused=True, architecture="failover"))
-    with pytest.raises(ChangeRefused, match="ends the pause"):
+    with pytest.raises(ChangeRefused, match="resumes the instance"):
         refuse_unsafe(of_a_dataset(paused=True), other, standing(paused=False, architecture="failover"))
     # Its servers run, though it isn't right yet: it may be corrected.
     refuse_unsafe(resumed, other, standing(paused=False, architecture="failover"))
@@ -210,7 +210,7 @@ def test_what_a_paused_instance_has_in_its_logs_is_not_given_up_unasked(*, after
     """With neither a log nor snapshots declared, servers begin empty beside an old log."""
     log, nothing = {"settings": {"appendonly": "yes"}}, {"settings": {"appendonly": "no"}, "persistent": False}
     olds, news = declared(paused=True, persistent=True, **log), declared(paused=after, **nothing)
-    with pytest.raises(ChangeRefused, match="all its data is in append-only files"):
+    with pytest.raises(ChangeRefused, match="all data is in the AOFs"):
         refuse_unsafe(olds, news, standing(paused=True))
     refuse_unsafe(olds, {**news, "allow_data_loss": True}, standing(paused=True))
     # Snapshots are read, whatever is declared; and servers that run have all of it in memory.
@@ -220,7 +220,7 @@ def test_what_a_paused_instance_has_in_its_logs_is_not_given_up_unasked(*, after
 
 def test_without_a_status_the_old_inputs_tell() -> None:
     for live in (None, InstanceStatus(""), standing(paused=True, destroying=True)):
-        with pytest.raises(ChangeRefused, match="`replicas` changes from 1 to 2"):
+        with pytest.raises(ChangeRefused, match="`replicas` from 1 to 2"):
             refuse_unsafe(declared(paused=True), declared(paused=False, replicas=2.0), live)
 
 
@@ -240,7 +240,7 @@ def test_what_can_wait_for_the_pods_is_let_through_beside_a_pause(before: bool, 
 def test_a_log_is_not_begun_with_the_pause(made: Callable[..., dict[str, Any]]) -> None:
     """Servers that have none would stop as if they had, and save nothing."""
     without, with_log = ({"settings": {"appendonly": word}} for word in ("no", "yes"))
-    with pytest.raises(ChangeRefused, match="`appendonly` is switched on with the `up` that pauses") as raised:
+    with pytest.raises(ChangeRefused, match="cannot enable `appendonly` in the update that pauses") as raised:
         refuse_unsafe(made(paused=False, **without), made(paused=True, **with_log), None)
     assert raised.value.where == "config.appendonly"
     # Stopped, they have saved a snapshot, and load that; a log that is given up has been written until then.
@@ -308,19 +308,19 @@ ONE, TWO = storage("1Gi", 2.0**30), storage("2Gi", 2.0**31)
 @pytest.mark.parametrize(
     ("olds", "news", "told"),
     [
-        (ONE, NONE, "an instance with storage is declared without"),
-        (NONE, ONE, "its servers were made without volumes, and can't be given any later"),
-        ({"instance": "sessions"}, ONE, "its servers were made without volumes, and can't be given any later"),
-        (TWO, ONE, "1Gi is declared where the volumes have 2Gi: volumes can only grow"),
+        (ONE, NONE, "cannot remove persistence"),
+        (NONE, ONE, "cannot add persistence for the servers"),
+        ({"instance": "sessions"}, ONE, "cannot add persistence for the servers"),
+        (TWO, ONE, "cannot shrink the volumes from 2Gi to 1Gi"),
         (
             ONE,
             storage("1Gi", 2.0**30, "fast"),
-            "the class fast is declared where the volumes are of the class by default",
+            "StorageClass from the default to fast",
         ),
         (
             storage("1Gi", 2.0**30, "slow"),
             TWO,
-            "the class by default is declared where the volumes are of the class slow",
+            "StorageClass from slow to the default",
         ),
     ],
     ids=["removed", "added", "added to what Pulumi keeps", "shrunk", "other class", "class left out"],
@@ -355,8 +355,8 @@ def test_the_same_holds_for_volumes_of_sentinels(change: tuple[dict[str, Any], d
 @pytest.mark.parametrize(
     ("key", "told", "remedy"),
     [
-        ("namespace", "in the namespace former, and other is declared", "pulumi destroy"),
-        ("instance", "called former, and other is declared", "Call the component former again"),
+        ("namespace", "from namespace former to other", "pulumi destroy"),
+        ("instance", "called former, and other is declared", "Rename the component back to former"),
     ],
 )
 def test_an_instance_is_not_replaced_by_an_empty_one_elsewhere(key: str, told: str, remedy: str) -> None:

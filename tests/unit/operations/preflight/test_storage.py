@@ -74,7 +74,7 @@ def test_growth_that_the_api_server_refuses_is_refused_at_preview(fake: FakeApi,
     made(fake, [10, 10], of=of)
     fake.admission = fixed
     told = refused(declared(fake, 10, key=key), declared(fake, 20, key=key))
-    assert "can't grow from 10Gi to 20Gi" in told
+    assert "cannot expand the volumes from 10Gi to 20Gi" in told
     assert "must support resize" in told
     fake.admission = growing
     assert refused(declared(fake, 10, key=key), declared(fake, 20, key=key)) == ""
@@ -88,7 +88,7 @@ def test_sentinels_whose_volumes_could_not_be_made_can_ask_for_larger_ones(fake:
         fake.objects[path]["status"] = {"phase": "Pending"}
     fake.admission = fixed
     told = refused(declared(fake, 1, key="sentinel_storage"), declared(fake, 4, key="sentinel_storage"))
-    assert "their class has made none of the former size" in told
+    assert "all PVCs are Pending" in told
     assert f"delete sts/{SENTINELS} pvc/data-{SENTINELS}-0 pvc/data-{SENTINELS}-1`" in told
 
 
@@ -108,16 +108,16 @@ def test_a_size_that_the_volumes_never_had_can_be_taken_back(fake: FakeApi) -> N
     made(fake, [10, 10])
     fake.admission = fixed
     assert refused(declared(fake, 20), declared(fake, 10)) == ""
-    assert "volumes can only grow" in refused(declared(fake, 20), declared(fake, 5))
+    assert "cannot shrink the volumes" in refused(declared(fake, 20), declared(fake, 5))
     made(fake, [20, 10])
-    assert "volumes can only grow" in refused(declared(fake, 20), declared(fake, 10))
+    assert "cannot shrink the volumes" in refused(declared(fake, 20), declared(fake, 10))
 
 
 def test_who_may_not_write_is_told_nothing_of_a_growth(fake: FakeApi) -> None:
     made(fake, [10, 10])
     fake.admission = lambda _known, _changed: 'User "ci" cannot patch resource "persistentvolumeclaims"'
     assert refused(declared(fake, 10), declared(fake, 20)) == ""
-    assert "volumes can only grow" in refused(declared(fake, 10), declared(fake, 5))
+    assert "cannot shrink the volumes" in refused(declared(fake, 10), declared(fake, 5))
 
 
 @pytest.mark.parametrize(("key", "of"), [("storage", SERVERS), ("sentinel_storage", SENTINELS)])
@@ -137,7 +137,7 @@ def test_without_pulumis_state_storage_stays_what_it_is(fake: FakeApi) -> None:
     assert refused({}, declared(fake, 1)) == ""
     assert "get pvc" in refused({}, declared(fake, 1, storage_class="fast"))
     without = {**declared(fake, 1), "storage": None}
-    assert "an instance with storage is declared without" in refused({}, without)
+    assert "cannot remove persistence" in refused({}, without)
     # As after a `destroy` a moment ago.
     fake.objects[f"{SETS}/{SERVERS}"]["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
     assert refused({}, without) == ""

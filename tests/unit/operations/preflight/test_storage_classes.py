@@ -25,16 +25,16 @@ def test_a_class_that_is_not_there_is_told_with_those_that_are(
     fake.put(f"{CLASSES}/fast", {})
     (line,) = warned(capsys, declared(fake, 1, key=key, storage_class="gp3"))
     assert line.startswith(
-        f"{where}.storageClassName: the Kubernetes cluster has no StorageClass 'gp3' (it has: fast, gp2)"
+        f"{where}.storageClassName: the Kubernetes cluster has no StorageClass 'gp3' (available: fast, gp2)"
     )
     assert warned(capsys, declared(fake, 1, key=key, storage_class="fast")) == []
     assert warned(capsys, declared(fake, 1, key=key)) == []
 
 
 def test_without_a_name_it_takes_a_default_one(fake: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
-    assert "no default StorageClass, and none is named (it has: none)" in warned(capsys, declared(fake, 1))[0]
+    assert "no default StorageClass, and none is specified (available: none)" in warned(capsys, declared(fake, 1))[0]
     fake.put(f"{CLASSES}/fast", {"metadata": {"annotations": dict.fromkeys(DEFAULT, "false")}})
-    assert "no default StorageClass, and none is named (it has: fast)" in warned(capsys, declared(fake, 1))[0]
+    assert "no default StorageClass, and none is specified (available: fast)" in warned(capsys, declared(fake, 1))[0]
 
 
 def test_who_may_not_list_classes_is_told_nothing(fake: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
