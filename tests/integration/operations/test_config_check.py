@@ -102,7 +102,7 @@ def test_an_agent_that_is_about_to_apply_them_is_waited_for(scene: Scene, monkey
     scene.tell(SECOND, hz="50")
     threading.Timer(0.5, lambda: scene.tell(SECOND, hz="10")).start()
     assert scene.check() == []
-    assert "s0-1 has '50' for hz where '10' is declared" in scene.lines[0]
+    assert "hz on s0-1 is '50', expected '10'" in scene.lines[0]
 
 
 def test_one_that_stays_different_is_named_with_the_servers_words(scene: Scene) -> None:
@@ -116,7 +116,7 @@ def test_one_that_stays_different_is_named_with_the_servers_words(scene: Scene) 
     with pytest.raises(SettingsDiffer) as raised:
         scene.check()
     told = str(raised.value)
-    assert "s0-1 has 'allkeys-lru' for maxmemory-policy where 'noeviction' is declared" in told
+    assert "maxmemory-policy on s0-1 is 'allkeys-lru', expected 'noeviction'" in told
     assert "argument must be one of" in told
     assert "s0-0" not in told
     assert "said before" not in told

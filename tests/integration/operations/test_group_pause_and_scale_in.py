@@ -108,7 +108,7 @@ def test_another_kind_is_refused_at_preview(stage: Stage, fake: FakeApi, archite
         del told["architecture"]
         fake.objects[DECLARED]["data"]["declared.json"] = json.dumps(told)
     (failure,) = PreflightProvider().check({}, declared(stage, architecture=architecture)).failures
-    assert f"sessions is a {before} instance, and {architecture or 'cluster'} is declared" in failure.reason
+    assert f"cannot change sessions from {before} to {architecture or 'cluster'}" in failure.reason
     assert "create a new instance" in failure.reason
     assert "copy the data" in failure.reason
 
