@@ -16,7 +16,7 @@ from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.apply import apply
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.replicas import in_sync
-from valkeyctl.dataplane.cluster.shards import NewNodeTracker, pings_take_s
+from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
 from valkeyctl.dataplane.model import Migration, Spec
 from valkeyctl.dataplane.plan import Done, Round
 from valkeyctl.dataplane.slots import SLOTS, SlotSet, planned_layout, union
@@ -89,7 +89,7 @@ class Life:
         self.tale.append(f"take {most} steps")
         taken_at: dict[object, float] = {}
         planned_since: dict[object, float] = {}
-        taken, idle_since, tracker = 0, time.monotonic(), NewNodeTracker(pings_take_s(self._fleet.spec))
+        taken, idle_since, tracker = 0, time.monotonic(), NewNodeTracker(ping_cycle_s(self._fleet.spec))
         while taken < most and time.monotonic() - idle_since < IDLE_S:
             next_plan = plan(self._fleet.spec, View(tracker.mark(self._observe().outcomes)))
             now = time.monotonic()

@@ -17,7 +17,7 @@ from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.plan import Plan, plan
 from valkeyctl.dataplane.cluster.reconcile import converge
 from valkeyctl.dataplane.cluster.replicas import in_sync
-from valkeyctl.dataplane.cluster.shards import NewNodeTracker, pings_take_s
+from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.plan import Round
 from valkeyctl.dataplane.progress import Progress
@@ -93,7 +93,7 @@ def look(fleet: Fleet, spec: Spec | None = None) -> View:
 def take_steps(fleet: Fleet, count: int, spec: Spec | None = None, decide: Callable[[Spec, View], Plan] = plan) -> int:
     """Apply up to `count` steps, with a new plan before each. Return the number of steps applied."""
     spec = spec or fleet.spec
-    tracker = NewNodeTracker(pings_take_s(spec))
+    tracker = NewNodeTracker(ping_cycle_s(spec))
     taken_at: dict[object, float] = {}
     taken, deadline = 0, time.monotonic() + DEADLINE_S
     while taken < count:

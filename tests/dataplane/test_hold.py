@@ -14,7 +14,7 @@ from tests.dataplane import scenes
 from tests.dataplane.servers import Fleet
 from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.cluster.pause import (
-    COMMANDS_NEEDED_TO_HOLD,
+    PAUSE_COMMANDS,
     disk_troubles,
     hold_writes,
     plan_pause,
@@ -175,7 +175,7 @@ def test_who_gives_no_answer_for_a_moment_is_told_all_the_same(line: str) -> Non
 def test_it_needs_no_other_rights_than_those_listed(line: str) -> None:
     with Fleet(scenes.spec_of(1, 0), line) as fleet:
         fleet.start()
-        acl_rules = [f"+{command}" for command in COMMANDS_NEEDED_TO_HOLD]
+        acl_rules = [f"+{command}" for command in PAUSE_COMMANDS]
         fleet.ask(Member(0, 0), "ACL", "SETUSER", "op", "on", ">secret", "resetkeys", "-@all", *acl_rules)
         fleet.login = Credentials("op", "secret")
         assert tell_settings(fleet.dialer, fleet.directory(), AT_REST) == {}

@@ -139,7 +139,7 @@ def test_each_of_the_commands_named_is_needed(missing: str) -> None:
             dataset.ask(member, "ACL", "SETUSER", "operator", "on", ">secret", *acl_rules)
         datasets.look(dataset)
         for step in steps:
-            with suppress(errors.RightMissing):
+            with suppress(errors.NoPermissionError):
                 apply(step, dataset.directory(), dataset.dialer)
         refused = [entry for member in dataset.spec.members for entry in dataset.refusals(member)]
         assert set(refused) == {missing}

@@ -15,7 +15,7 @@ from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.cluster import migrate
-from valkeyctl.dataplane.cluster.apply import COMMANDS_NEEDED, COMMANDS_NEEDED_SINCE_9
+from valkeyctl.dataplane.cluster.apply import COMMANDS_NEEDED, REQUIRED_COMMANDS_SINCE_9
 from valkeyctl.dataplane.model import Member, Migration, Spec
 from valkeyctl.dataplane.slots import Layout, parse_layout, planned_layout, slots_moved
 from valkeyctl.dataplane.view import View
@@ -138,13 +138,13 @@ def killed_at(monkeypatch: pytest.MonkeyPatch, fleet: Fleet, spec: Spec, phase: 
         raise Killed
 
     with monkeypatch.context() as patch:
-        patch.setattr(migrate._Work, phase, die)
+        patch.setattr(migrate._MigrationPass, phase, die)
         with pytest.raises(Killed):
             scenes.run(fleet, spec)
 
 
 #: Kill points: with slots open but no key sent, and with all keys sent but ownership not yet transferred.
-PHASES = ["send", "give_over"]
+PHASES = ["send", "assign"]
 
 
 @pytest.mark.parametrize("phase", PHASES)
@@ -409,7 +409,7 @@ def test_needs_no_other_rights_than_those_listed(line: str, method: str) -> None
         keys = fill(fleet)
         four = declared(4, 0, planned_layout(4, first.layout), method)
         spec = become(fleet, four)
-        names = [*COMMANDS_NEEDED, *(COMMANDS_NEEDED_SINCE_9 if line == "9.1" else ())]
+        names = [*COMMANDS_NEEDED, *(REQUIRED_COMMANDS_SINCE_9 if line == "9.1" else ())]
         for member in spec.members:
             fleet.ask(member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "-@all", *(f"+{n}" for n in names))
         fleet.login = Credentials("op", "secret")

@@ -99,10 +99,10 @@ def test_of_shards_that_leave_all_is_counted_and_who_is_silent_or_says_no_is_unk
 
 def test_progress_tells_slots_and_bytes_and_the_time_left(line: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The migration uses small batches, and reports progress after each."""
-    monkeypatch.setattr(rebalance, "MOST_KEYS_AT_ONCE", 50)
-    monkeypatch.setattr(rebalance, "MOST_OPEN", 256)
-    monkeypatch.setattr(progress, "WEIGH_AFTER_S", 0.0)
-    monkeypatch.setattr(progress, "TOLD_EVERY_S", 0.0)
+    monkeypatch.setattr(rebalance, "MAX_KEYS_PER_JOB", 50)
+    monkeypatch.setattr(rebalance, "MAX_OPEN_SLOTS", 256)
+    monkeypatch.setattr(progress, "MEASURE_AFTER_S", 0.0)
+    monkeypatch.setattr(progress, "REPORT_INTERVAL_S", 0.0)
     with Fleet(THREE, line) as fleet:
         scenes.run_fresh(fleet)
         for shard in range(3):

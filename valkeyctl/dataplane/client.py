@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Protocol, cast
 
 import valkey
-from valkey import exceptions as theirs
+from valkey import exceptions as valkey_errors
 from valkey.connection import Connection, ConnectionPool
 
 from valkeyctl.dataplane import errors
@@ -28,7 +28,7 @@ _AUTH_REPLY = re.compile(
 
 
 @contextmanager
-def translated(endpoint: Endpoint) -> Generator[None]:
+def translating_errors(endpoint: Endpoint) -> Generator[None]:
     """Re-raise any exception as a `ValkeyctlError` that names the Pod. A `ValkeyctlError` passes through unchanged."""
     try:
         yield
@@ -44,60 +44,64 @@ def ours(error: Exception, endpoint: Endpoint) -> errors.ValkeyctlError:
     The order of the checks matters: valkey-py's AuthenticationError and BusyLoadingError are ConnectionErrors.
     """
     location = where(endpoint)
-    if isinstance(error, theirs.ResponseError | theirs.AuthenticationError | theirs.BusyLoadingError):
-        return of_reply(error, endpoint)
-    if isinstance(error, theirs.TimeoutError | TimeoutError):
+    if isinstance(
+        error, valkey_errors.ResponseError | valkey_errors.AuthenticationError | valkey_errors.BusyLoadingError
+    ):
+        return translate_reply(error, endpoint)
+    if isinstance(error, valkey_errors.TimeoutError | TimeoutError):
         return errors.NoAnswer("timed out waiting for a reply", where=location)
     # valkey-py wraps OS errors in its own message. The original error is more precise.
     cause = error.__context__ if isinstance(error.__context__, OSError) else error
     if isinstance(cause, ssl.SSLError | ConnectionRefusedError):
         return _not_connected(cause, location)
-    if isinstance(error, theirs.InvalidResponse):
+    if isinstance(error, valkey_errors.InvalidResponse):
         return errors.NotUnderstood("the reply is not valid RESP", where=location)
-    if isinstance(error, theirs.ConnectionError | OSError):
+    if isinstance(error, valkey_errors.ConnectionError | OSError):
         detail = cause.strerror if isinstance(cause, OSError) and cause.strerror else _short(cause)
         return errors.ConnectFailed(detail, where=location)
     return errors.NotUnderstood(f"cannot parse the reply ({type(error).__name__})", where=location)
 
 
-def _not_connected(error: ssl.SSLError | ConnectionRefusedError, place: str) -> errors.ConnectFailed:
+def _not_connected(error: ssl.SSLError | ConnectionRefusedError, location: str) -> errors.ConnectFailed:
     if isinstance(error, ConnectionRefusedError):
-        return errors.NotListening("connection refused: the server is not running or not listening yet", where=place)
+        return errors.NotListeningError(
+            "connection refused: the server is not running or not listening yet", where=location
+        )
     detail = _short(error)
     renew = "Renew the certificate in the Secret; the servers reload it." if "expired" in detail else ""
     return errors.ConnectFailed(
         "TLS failed",
-        where=place,
+        where=location,
         cause=detail,
         remedy=renew
         or "Check that the server has TLS enabled and that `ca.crt` holds the CA that signed its certificate.",
     )
 
 
-def of_reply(error: Exception, endpoint: Endpoint) -> errors.ValkeyctlError:
+def translate_reply(error: Exception, endpoint: Endpoint) -> errors.ValkeyctlError:
     """Translate an error reply of the server into a `ValkeyctlError`.
 
     Checks the exception class as well as the text, because valkey-py strips the error code from replies that it maps to
     a class.
     """
     location, text = where(endpoint), _short(error)
-    if isinstance(error, theirs.NoPermissionError) or text.startswith("NOPERM"):
-        return errors.RightMissing(
+    if isinstance(error, valkey_errors.NoPermissionError) or text.startswith("NOPERM"):
+        return errors.NoPermissionError(
             "permission denied",
             where=location,
             cause=text,
             remedy="Allow the command in the user's ACL rules, or use another user.",
         )
-    if isinstance(error, theirs.AuthenticationError | theirs.AuthenticationWrongNumberOfArgsError) or _AUTH_REPLY.match(
-        text
-    ):
+    if isinstance(
+        error, valkey_errors.AuthenticationError | valkey_errors.AuthenticationWrongNumberOfArgsError
+    ) or _AUTH_REPLY.match(text):
         return errors.AuthFailed(
             "authentication failed",
             cause=text,
             where=location,
             remedy="Check that the password in the Secret is the one that the server was started with.",
         )
-    if isinstance(error, theirs.BusyLoadingError) or text.startswith("LOADING"):
+    if isinstance(error, valkey_errors.BusyLoadingError) or text.startswith("LOADING"):
         return errors.Loading("the server is still loading its dataset", where=location)
     return errors.ErrorReply("the server returned an error", where=location, cause=text)
 
@@ -202,7 +206,7 @@ def client_over(
     client.response_callbacks.clear()
     # Bypass the pool's checkout: it probes the connection with a zero-timeout read, which some streams do not support.
     connection = pool.make_connection()
-    with translated(endpoint):
+    with translating_errors(endpoint):
         connection.connect()
     client.connection = connection
     return client
@@ -240,9 +244,9 @@ class Session:
         """Connect and authenticate. Raises `errors.Unreachable` or `errors.Refused`."""
         self.endpoint = endpoint
         #: Whether the server is known to support `CLUSTER MIGRATESLOTS`. The caller sets it after reading the version.
-        self.moves_atomically = False
+        self.supports_atomic_migration = False
         self._closed = False
-        with translated(endpoint):
+        with translating_errors(endpoint):
             self._client: valkey.Valkey = dialer.dial(endpoint, timeout_s)
             # A client without a dedicated connection takes one from its pool.
             connection = self._client.connection or self._client.connection_pool.get_connection("")
@@ -260,21 +264,21 @@ class Session:
         replies: list[Reply] = []
         if self._closed:  # otherwise valkey-py would reconnect and continue after `close`
             raise ConnectFailed("the connection was closed", where=where(self.endpoint))
-        with translated(self.endpoint):
+        with translating_errors(self.endpoint):
             packed = self._connection.pack_commands(commands)
             self._connection.send_packed_command(packed, check_health=False)
             for _ in commands:
                 try:
                     replies.append(cast("Reply", self._connection.read_response(disable_decoding=True)))
-                except theirs.ResponseError as e:
-                    replies.append(of_reply(e, self.endpoint))
+                except valkey_errors.ResponseError as e:
+                    replies.append(translate_reply(e, self.endpoint))
         return replies
 
     def tell(self, command: Command) -> None:
         """Send a command that has no reply. Raises `errors.Unreachable`."""
         if self._closed:
             raise ConnectFailed("the connection was closed", where=where(self.endpoint))
-        with translated(self.endpoint):
+        with translating_errors(self.endpoint):
             self._connection.send_packed_command(self._connection.pack_command(*command), check_health=False)
 
     def close(self) -> None:

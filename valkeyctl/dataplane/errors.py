@@ -19,10 +19,6 @@ class WaitReason(Enum):
     """The Sentinels or the holder of the primary Lease have not chosen a primary yet."""
 
 
-# The classes below are exceptions. `view.Unreachable` and `plan.Blocked` have the same names but are plain values that
-# describe one member or one plan. To keep them apart, write `errors.Unreachable` and `errors.Blocked`.
-
-
 class ValkeyctlError(Exception):
     """The base class of errors that are shown to the user without a traceback. Must never contain a secret.
 
@@ -76,7 +72,7 @@ class ConnectFailed(Unreachable):
     """DNS, routing, TLS or the port-forward failed, or the server closed the connection."""
 
 
-class NotListening(ConnectFailed):
+class NotListeningError(ConnectFailed):
     """The connection was refused: the server is not running or not listening yet."""
 
 
@@ -96,7 +92,7 @@ class AuthFailed(Refused):
     """The user name or password is wrong, missing or unexpected."""
 
 
-class RightMissing(Refused):
+class NoPermissionError(Refused):
     """The user's ACL rules do not allow a command (NOPERM)."""
 
 
@@ -108,7 +104,7 @@ class Loading(ErrorReply):
     """The server is still loading its dataset: it is live but not ready."""
 
 
-class _ConvergeEnded(ValkeyctlError):
+class _ReconcileError(ValkeyctlError):
     """The base class of errors that end a reconcile before it reaches the desired state.
 
     `view` is the last observation, whose type depends on the topology. `done` describes the applied steps in order.
@@ -129,11 +125,11 @@ class _ConvergeEnded(ValkeyctlError):
         self.done = done
 
 
-class Blocked(_ConvergeEnded):
+class Blocked(_ReconcileError):
     """The reconcile needs a decision by the user. All steps that were possible without it have been applied."""
 
 
-class DeadlineExceeded(_ConvergeEnded):
+class DeadlineExceeded(_ReconcileError):
     """The desired state was not reached in time.
 
     `pending` describes what was still outstanding, for callers that write their own message; it defaults to `what`.
@@ -157,5 +153,5 @@ class DeadlineExceeded(_ConvergeEnded):
         self.wait_reasons = wait_reasons
 
 
-class Interrupted(_ConvergeEnded):
+class Interrupted(_ReconcileError):
     """The caller stopped the reconcile, e.g. because its parent exited or it lost the Lease. Safe to resume."""

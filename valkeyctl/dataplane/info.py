@@ -139,23 +139,23 @@ class Memory:
         return not can_evict and 0 < _FULL_RATIO * self.limit <= self.counted
 
 
-def memory_of(facts: Mapping[str, str]) -> Memory | None:
+def memory_of(info: Mapping[str, str]) -> Memory | None:
     """Return the memory usage from INFO fields, or None without the `memory` section. Raises ValueError."""
-    if "maxmemory" not in facts or "used_memory" not in facts:
+    if "maxmemory" not in info or "used_memory" not in info:
         return None
 
     def total(*names: str) -> int:
-        return sum(int(facts.get(name, "0")) for name in names)
+        return sum(int(info.get(name, "0")) for name in names)
 
     used = total("used_memory") - total(*_TRANSIENT_FIELDS)
     return Memory(
         limit=total("maxmemory"),
-        policy=facts.get("maxmemory_policy", ""),
+        policy=info.get("maxmemory_policy", ""),
         used=max(0, used),
         data=max(0, used - total(*_OVERHEAD_FIELDS) - EMPTY_DATASET_BYTES),
-        keys=key_count(facts),
+        keys=key_count(info),
         expiring=sum(
-            int(parse_subfields(value).get("expires", 0)) for name, value in facts.items() if is_database(name)
+            int(parse_subfields(value).get("expires", 0)) for name, value in info.items() if is_database(name)
         ),
         counted=total("used_memory") - total("mem_not_counted_for_evict"),
     )
@@ -174,50 +174,50 @@ class DiskProblem(StrEnum):
     RDB_SAVE_FAILED = "the last RDB save failed"
 
 
-def disk_trouble(facts: Mapping[str, str], *, snapshots: bool = True) -> str:
+def disk_trouble(info: Mapping[str, str], *, snapshots: bool = True) -> str:
     """Return the `DiskProblem` if the INFO fields report a failed AOF write or RDB save, otherwise "".
 
     `snapshots` selects whether a failed RDB save counts, with or without AOF. Pass False for a server that is not
     configured to save, because it rejects no writes for that reason.
     """
-    if facts.get("aof_enabled", "0") == "1" and facts.get("aof_last_write_status", "ok") != "ok":
+    if info.get("aof_enabled", "0") == "1" and info.get("aof_last_write_status", "ok") != "ok":
         return DiskProblem.AOF_WRITE_FAILED
-    return DiskProblem.RDB_SAVE_FAILED if snapshots and facts.get("rdb_last_bgsave_status", "ok") != "ok" else ""
+    return DiskProblem.RDB_SAVE_FAILED if snapshots and info.get("rdb_last_bgsave_status", "ok") != "ok" else ""
 
 
-def trouble_of_heir(heir: str, primary: str) -> str:
-    """Return the disk problem of a switchover candidate (`heir`), or "" if the primary has one too.
+def trouble_of_heir(candidate: str, primary: str) -> str:
+    """Return the disk problem of a switchover `candidate`, or "" if the primary has one too.
 
     Both arguments are results of `disk_trouble`. A non-empty result means that the candidate would reject writes that
     the primary accepts now.
     """
-    return "" if primary else heir
+    return "" if primary else candidate
 
 
-def kept_trouble(facts: Mapping[str, str]) -> str:
+def persistence_problem(info: Mapping[str, str]) -> str:
     """Return `disk_trouble` for only the file that a restart loads: the AOF if it is enabled, otherwise the RDB."""
-    return disk_trouble(facts, snapshots=facts.get("aof_enabled", "0") != "1")
+    return disk_trouble(info, snapshots=info.get("aof_enabled", "0") != "1")
 
 
-def log_trouble(facts: Mapping[str, str]) -> str:
+def aof_problem(info: Mapping[str, str]) -> str:
     """Return why the AOF may not contain the whole dataset yet, or "" if it does.
 
     After AOF is enabled at runtime, a child process first writes the whole dataset. Until it finishes, there is no AOF
     to restart from.
     """
-    if facts.get("aof_enabled", "0") != "1":
+    if info.get("aof_enabled", "0") != "1":
         return DiskProblem.AOF_DISABLED
-    return DiskProblem.AOF_REWRITING if writes_log(facts) else ""
+    return DiskProblem.AOF_REWRITING if writes_log(info) else ""
 
 
-def writes_log(facts: Mapping[str, str]) -> bool:
+def writes_log(info: Mapping[str, str]) -> bool:
     """Return whether AOF is enabled and a rewrite is running or scheduled.
 
     The rewrite may be creating the first AOF, without which a restart has nothing to load. INFO cannot distinguish that
     case, because it keeps reporting the size of an earlier, abandoned AOF.
     """
-    rewrites = "1" in (facts.get("aof_rewrite_in_progress"), facts.get("aof_rewrite_scheduled"))
-    return facts.get("aof_enabled", "0") == "1" and rewrites
+    rewrites = "1" in (info.get("aof_rewrite_in_progress"), info.get("aof_rewrite_scheduled"))
+    return info.get("aof_enabled", "0") == "1" and rewrites
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -244,32 +244,34 @@ def numbers_of(version: str) -> tuple[int, int] | None:
 #: The setting that limits output buffers by client class.
 BUFFERS = "client-output-buffer-limit"
 #: Settings that take several arguments in valkey.conf, so their value must not be quoted as a whole.
-SEVERAL_WORDS = frozenset({"bind", "save", BUFFERS, "latency-tracking-info-percentiles"})
+MULTI_ARG_SETTINGS = frozenset({"bind", "save", BUFFERS, "latency-tracking-info-percentiles"})
 #: The event classes that `A` stands for in `notify-keyspace-events`.
 _ALL_EVENTS = "g$lshzxetd"
 
 
 def directive(name: str, value: str) -> str:
-    """Return the valkey.conf line for a setting. The value is quoted and escaped, except for `SEVERAL_WORDS`."""
-    if name in SEVERAL_WORDS and value:
+    """Return the valkey.conf line for a setting. The value is quoted and escaped, except for `MULTI_ARG_SETTINGS`."""
+    if name in MULTI_ARG_SETTINGS and value:
         return f"{name} {value}"
     escaped = value.replace("\\", "\\\\").replace('"', '\\"')
     return f'{name} "{escaped}"'
 
 
-def same_value(name: str, declared: str, found: str) -> bool:
-    """Return whether `found`, from `CONFIG GET`, equals `declared`, which must use the same units.
+def same_value(name: str, desired: str, actual: str) -> bool:
+    """Return whether `actual`, from `CONFIG GET`, equals `desired`, which must use the same units.
 
     Settings with their own syntax are normalized first, because the server may reorder or respell them.
     """
-    normalize = _READINGS.get(name)
-    return declared == found if normalize is None else normalize(declared) == normalize(found)
+    normalize = _NORMALIZERS.get(name)
+    return desired == actual if normalize is None else normalize(desired) == normalize(actual)
 
 
-def differing(declared: Mapping[str, str], found: Mapping[str, str]) -> dict[str, str]:
-    """Return the entries of `declared` whose value in `found` is different or missing."""
+def differing(desired: Mapping[str, str], actual: Mapping[str, str]) -> dict[str, str]:
+    """Return the entries of `desired` whose value in `actual` is different or missing."""
     return {
-        name: value for name, value in declared.items() if name not in found or not same_value(name, value, found[name])
+        name: value
+        for name, value in desired.items()
+        if name not in actual or not same_value(name, value, actual[name])
     }
 
 
@@ -292,7 +294,7 @@ def _parse_numbers(value: str) -> object:
     return [float(word) for word in value.split()]
 
 
-_READINGS: dict[str, Callable[[str], object]] = {
+_NORMALIZERS: dict[str, Callable[[str], object]] = {
     "notify-keyspace-events": _parse_events,
     BUFFERS: _parse_buffers,
     "latency-tracking-info-percentiles": _parse_numbers,

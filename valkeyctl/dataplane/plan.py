@@ -56,13 +56,13 @@ class Blocked:
         reason: Why the reconcile cannot continue.
         remedy: What the user can do.
         members: The affected members.
-        passes_in_s: Seconds within which another process may resolve the problem without the user.
+        grace_s: Seconds within which another process may resolve the problem without the user.
     """
 
     reason: str
     remedy: str
     members: tuple[Member, ...] = ()
-    passes_in_s: float = 0.0
+    grace_s: float = 0.0
 
 
 @dataclass(frozen=True)
@@ -71,13 +71,13 @@ class Round(Generic[StepT]):
 
     Attributes:
         blocked: The problem that will remain for the user after everything else is done.
-        to_move: The slots that must still migrate between live shards. Always empty outside a cluster.
+        slots_to_migrate: The slots that must still migrate between live shards. Always empty outside a cluster.
     """
 
     actions: tuple[StepT, ...]
     waits: tuple[Wait, ...] = ()
     blocked: Blocked | None = None
-    to_move: SlotSet = EMPTY
+    slots_to_migrate: SlotSet = EMPTY
 
     @property
     def steps(self) -> tuple[StepT | Wait, ...]:
@@ -126,14 +126,14 @@ class Gathered(Generic[StepT]):
         waits: Conditions that will be reached without a command.
         symptoms: Conditions that follow once everything else is fixed. Unlike waits, they do not delay `Blocked`.
         problems: Problems that the user must resolve.
-        to_move: The slots that must still migrate between live shards.
+        slots_to_migrate: The slots that must still migrate between live shards.
     """
 
     actions: list[StepT] = field(default_factory=list[StepT])
     waits: list[Wait] = field(default_factory=list[Wait])
     symptoms: list[Wait] = field(default_factory=list[Wait])
     problems: list[Blocked] = field(default_factory=list[Blocked])
-    to_move: SlotSet = EMPTY
+    slots_to_migrate: SlotSet = EMPTY
 
     def do(self, step: StepT) -> None:
         """Add a step that can be applied now."""
@@ -155,10 +155,10 @@ class Gathered(Generic[StepT]):
         """Return the plan for the collected results. It is `Blocked` only if no action or wait is left."""
         blocked = together(self.problems) if self.problems else None
         if self.actions or self.waits:
-            return Round(tuple(self.actions), tuple(self.waits), blocked, self.to_move)
+            return Round(tuple(self.actions), tuple(self.waits), blocked, self.slots_to_migrate)
         if blocked:
             return blocked
-        return Round((), tuple(self.symptoms), to_move=self.to_move) if self.symptoms else Done()
+        return Round((), tuple(self.symptoms), slots_to_migrate=self.slots_to_migrate) if self.symptoms else Done()
 
 
 def together(problems: Iterable[Blocked]) -> Blocked:
@@ -166,5 +166,5 @@ def together(problems: Iterable[Blocked]) -> Blocked:
     distinct = list(dict.fromkeys(problems))
     members = sorted({member for problem in distinct for member in problem.members})
     remedies = dict.fromkeys(problem.remedy for problem in distinct if problem.remedy)
-    passes_in_s = min((problem.passes_in_s for problem in distinct), default=0.0)
-    return Blocked("; ".join(problem.reason for problem in distinct), " ".join(remedies), tuple(members), passes_in_s)
+    grace_s = min((problem.grace_s for problem in distinct), default=0.0)
+    return Blocked("; ".join(problem.reason for problem in distinct), " ".join(remedies), tuple(members), grace_s)

@@ -111,9 +111,9 @@ class ConnectionPool:
     def each(
         self,
         endpoints: Mapping[Member, Endpoint],
-        talk: Callable[[Session], Result],
+        query: Callable[[Session], Result],
     ) -> Mapping[Member, Result | errors.ValkeyctlError]:
-        """Call `talk` for all members in parallel and return each member's result or the error that it raised.
+        """Call `query` for all members in parallel and return each member's result or the error that it raised.
 
         A connection that failed is closed, and reopened by the next call.
         """
@@ -124,7 +124,7 @@ class ConnectionPool:
             except errors.ValkeyctlError as e:
                 return e
             try:
-                result = talk(session)
+                result = query(session)
             except errors.ValkeyctlError as e:
                 self._discard(session)
                 return e
@@ -203,16 +203,16 @@ PATIENT_TIMEOUT_S = 4.0
 MAX_PARALLEL = 32
 _STOPS_WRITES = "stop-writes-on-bgsave-error"
 
-Seen = TypeVar("Seen")
+ObservedT = TypeVar("ObservedT")
 
-_WHY: tuple[tuple[type[errors.ValkeyctlError], Why], ...] = (
+_REASONS: tuple[tuple[type[errors.ValkeyctlError], Why], ...] = (
     (errors.AuthFailed, Why.AUTH_FAILED),
-    (errors.RightMissing, Why.RIGHT_MISSING),
+    (errors.NoPermissionError, Why.RIGHT_MISSING),
     (errors.Loading, Why.LOADING),
     (errors.ErrorReply, Why.ERROR_REPLY),
-    (errors.NotUnderstood, Why.NOT_UNDERSTOOD),
+    (errors.NotUnderstood, Why.INVALID_REPLY),
     (errors.NoAnswer, Why.NO_ANSWER),
-    (errors.NotListening, Why.NOT_LISTENING),
+    (errors.NotListeningError, Why.NOT_LISTENING),
     (errors.ConnectFailed, Why.CONNECT_FAILED),
 )
 
@@ -226,10 +226,10 @@ class _Observer(Protocol):
     def outcomes(self) -> Mapping[Member, object]: ...
 
 
-Looked = TypeVar("Looked", bound=_Observer)
+ViewT = TypeVar("ViewT", bound=_Observer)
 
 
-def patiently(once: Callable[[], Looked]) -> Looked:
+def patiently(once: Callable[[], ViewT]) -> ViewT:
     """Call `once` to observe, and retry it once if any member timed out or could not be connected to."""
     view = once()
     transient = (
@@ -240,33 +240,33 @@ def patiently(once: Callable[[], Looked]) -> Looked:
     return once() if any(transient) else view
 
 
-def disk_trouble_of(session: Session, told: str) -> str:
-    """Return the disk problem `told` from INFO, or "" if it is a failed RDB save that does not block writes.
+def disk_trouble_of(session: Session, problem: str) -> str:
+    """Return the disk `problem` from INFO, or "" if it is a failed RDB save that does not block writes.
 
     INFO does not include `save` or `stop-writes-on-bgsave-error`, so they are queried after a failed RDB save.
     """
-    if told != DiskProblem.RDB_SAVE_FAILED:
-        return told
+    if problem != DiskProblem.RDB_SAVE_FAILED:
+        return problem
     reply = session.ask([("CONFIG", "GET", "save", _STOPS_WRITES)])[0]
     settings = pairs_of(reply) if isinstance(reply, list) else {}
-    return "" if settings.get("save") == "" or settings.get(_STOPS_WRITES) == "no" else told
+    return "" if settings.get("save") == "" or settings.get(_STOPS_WRITES) == "no" else problem
 
 
 def outcome_of(
-    member: Member, asked: Mapping[Member, Endpoint], told: Mapping[Member, Seen | errors.ValkeyctlError]
-) -> Seen | Unreachable | Absent:
-    """Return a member's outcome in any topology, given the queried endpoints (`asked`) and their results (`told`)."""
-    outcome = told.get(member)
+    member: Member, queried: Mapping[Member, Endpoint], results: Mapping[Member, ObservedT | errors.ValkeyctlError]
+) -> ObservedT | Unreachable | Absent:
+    """Return a member's outcome in any topology, given the `queried` endpoints and their `results`."""
+    outcome = results.get(member)
     if outcome is None:
         return Absent(member)
     if isinstance(outcome, errors.ValkeyctlError):
-        return unreachable(asked[member], outcome)
+        return unreachable(queried[member], outcome)
     return outcome
 
 
 def unreachable(endpoint: Endpoint, error: errors.ValkeyctlError) -> Unreachable:
     """Return the outcome for a member whose query failed with `error`."""
-    why = next((why for kind, why in _WHY if isinstance(error, kind)), Why.ERROR_REPLY)
+    why = next((why for kind, why in _REASONS if isinstance(error, kind)), Why.ERROR_REPLY)
     return Unreachable(endpoint, why, str(error), cause=error.message if error.where == where(endpoint) else "")
 
 
@@ -278,9 +278,9 @@ def still_loading(endpoint: Endpoint) -> Unreachable:
 # ----------------------------------------------------------------------------------------------------------------------
 # Repeated observation: cached discovery, backoff after timeouts, and the duration of outages.
 
-DIRECTORY_S, DIRECTORY_WHEN_MISSING_S = 0.5, 0.2
+DISCOVERY_TTL_S, DISCOVERY_TTL_WHEN_MISSING_S = 0.5, 0.2
 """How long discovery results are cached, so that fast passes do not query the API server 50 times a second."""
-SILENCE_S = 2.0
+TIMEOUT_BACKOFF_S = 2.0
 """How long a member is skipped after a timeout, so that it does not slow down every pass."""
 
 NodeT = TypeVar("NodeT")
@@ -292,7 +292,7 @@ class MemberTracker(Generic[NodeT]):
     def __init__(
         self,
         directory: Directory,
-        ask: Callable[[Mapping[Member, Endpoint]], Mapping[Member, NodeT | Unreachable | Absent]],
+        query: Callable[[Mapping[Member, Endpoint]], Mapping[Member, NodeT | Unreachable | Absent]],
         *,
         missing_since: Mapping[Member, float] | None = None,
     ) -> None:
@@ -300,12 +300,12 @@ class MemberTracker(Generic[NodeT]):
 
         Args:
             directory: Discovers the endpoints.
-            ask: Observes the given endpoints once and returns an outcome for every relevant member.
+            query: Observes the given endpoints once and returns an outcome for every relevant member.
             missing_since: The monotonic time since which the caller knows members to be continuously missing. Applies
                 to those that are still missing in the first observation.
         """
         self._directory = directory
-        self._ask = ask
+        self._query = query
         self._missing_since = dict(missing_since or {})
         self._timed_out: dict[Member, tuple[Unreachable, float]] = {}
         self._loading: dict[Member, float] = {}
@@ -315,18 +315,20 @@ class MemberTracker(Generic[NodeT]):
     def look(self) -> Mapping[Member, NodeT | Unreachable | Absent]:
         """Observe all members once and set `for_s` on the missing ones. Raises what `directory` raises."""
         now = time.monotonic()
-        if now - self._discovered_at >= (DIRECTORY_WHEN_MISSING_S if self._missing_since else DIRECTORY_S):
+        if now - self._discovered_at >= (DISCOVERY_TTL_WHEN_MISSING_S if self._missing_since else DISCOVERY_TTL_S):
             self.endpoints, self._discovered_at = self._directory(), now
         skipped = {
             member: outcome
             for member, (outcome, until) in self._timed_out.items()
             if now < until and self.endpoints.get(member) == outcome.endpoint
         }
-        observed = self._ask({member: endpoint for member, endpoint in self.endpoints.items() if member not in skipped})
+        observed = self._query(
+            {member: endpoint for member, endpoint in self.endpoints.items() if member not in skipped}
+        )
         self._timed_out = {member: entry for member, entry in self._timed_out.items() if member in skipped}
         for member, outcome in observed.items():
             if isinstance(outcome, Unreachable) and outcome.why is Why.NO_ANSWER:
-                self._timed_out[member] = (outcome, time.monotonic() + SILENCE_S)
+                self._timed_out[member] = (outcome, time.monotonic() + TIMEOUT_BACKOFF_S)
         return {member: self._with_duration(member, outcome) for member, outcome in {**observed, **skipped}.items()}
 
     def _with_duration(self, member: Member, outcome: NodeT | Unreachable | Absent) -> NodeT | Unreachable | Absent:

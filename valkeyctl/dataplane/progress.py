@@ -56,9 +56,9 @@ def amount(size: float, *, of: float | None = None) -> str:
 # ----------------------------------------------------------------------------------------------------------------------
 # Progress reports.
 
-TOLD_EVERY_S = 0.5
+REPORT_INTERVAL_S = 0.5
 """The minimum interval between updates of the migration progress line."""
-WEIGH_AFTER_S = 0.5
+MEASURE_AFTER_S = 0.5
 """A migration that takes longer than this also reports its progress in bytes."""
 
 
@@ -82,7 +82,7 @@ class Progress:
 
 
 @dataclass
-class MoveClock:
+class MigrationProgress:
     """The progress of slot migration across all passes of a reconcile."""
 
     all: SlotSet = EMPTY
@@ -109,30 +109,30 @@ class MoveClock:
             self._began = time.monotonic()
 
     @property
-    def wants_weight(self) -> bool:
+    def should_measure(self) -> bool:
         """Return whether to measure the remaining slots now. Short migrations skip the measurement and its delay."""
         elapsed_s = time.monotonic() - self._began if self._began is not None else 0.0
-        return self.weight is None and bool(self._left) and elapsed_s >= WEIGH_AFTER_S
+        return self.weight is None and bool(self._left) and elapsed_s >= MEASURE_AFTER_S
 
     def line(self) -> str:
-        """Return the progress line, or "" if nothing is migrating. It changes at most every `TOLD_EVERY_S` seconds."""
+        """Return the progress line, or "" if nothing is migrating. It changes once per `REPORT_INTERVAL_S`."""
         if not self._left or self._began is None:
             return ""
         now = time.monotonic()
-        if now - self._told_at >= TOLD_EVERY_S:
+        if now - self._told_at >= REPORT_INTERVAL_S:
             self._line, self._told_at = told(self.all, self._left, self.weight, now - self._began), now
         return self._line
 
 
-def told(every: SlotSet, left: SlotSet, weight: Weight | None, elapsed_s: float) -> str:
+def told(all_slots: SlotSet, left: SlotSet, weight: Weight | None, elapsed_s: float) -> str:
     """Format migration progress: migrated and total slots, bytes if known, and the estimated time left."""
-    done = len(every) - len(left)
-    parts = [f"{done} of {len(every)} slots migrated"]
-    total, remaining = (weight.size_of(every), weight.size_of(left)) if weight is not None else (0.0, 0.0)
+    done = len(all_slots) - len(left)
+    parts = [f"{done} of {len(all_slots)} slots migrated"]
+    total, remaining = (weight.size_of(all_slots), weight.size_of(left)) if weight is not None else (0.0, 0.0)
     is_large = total >= MB
     if is_large:
         parts.append(amount(total - remaining, of=total))
-    share = (total - remaining) / total if is_large else done / len(every)
+    share = (total - remaining) / total if is_large else done / len(all_slots)
     if left and share > 0:
         parts.append(f"about {_format_duration(elapsed_s * (1 - share) / share)} left")
     return ", ".join(parts)

@@ -1,7 +1,7 @@
 """The reconcile loop of all topologies: observe, plan, apply, and repeat.
 
-A topology supplies its observer, planner and executor as a `Work`. The cluster also supplies `Hooks`, because its slot
-migrations keep running in the background between passes.
+A topology supplies its observer, planner and executor as a `Reconciler`. The cluster also supplies `Hooks`, because its
+slot migrations keep running in the background between passes.
 """
 
 from __future__ import annotations
@@ -40,13 +40,13 @@ ViewT = TypeVar("ViewT")
 class Deadline:
     """The monotonic deadline `at` that all reconciles of one `pulumi up` share.
 
-    The duration of a slot migration depends on the data, so its progress extends the deadline to `still_s` from then.
-    Progress means that a shard owns a slot for the first time, or that the source's key count for an open slot reaches
-    a new low. A flapping member or a migration that keeps restarting therefore does not extend the deadline.
+    The duration of a slot migration depends on the data, so its progress extends the deadline to `stall_timeout_s` from
+    then. Progress means that a shard owns a slot for the first time, or that the source's key count for an open slot
+    reaches a new low. A flapping member or a migration that keeps restarting therefore does not extend the deadline.
     """
 
     at: float
-    still_s: float = 0.0
+    stall_timeout_s: float = 0.0
     _owned: dict[int, SlotSet] = field(default_factory=dict[int, SlotSet])
     _fewest_keys: dict[int, int] = field(default_factory=dict[int, int])
 
@@ -54,7 +54,7 @@ class Deadline:
         """Extend the deadline if the observation shows migration progress."""
         progressed = [self._has_gained_slots(view), self._has_fewer_keys(view)]
         if any(progressed):
-            self.at = max(self.at, time.monotonic() + self.still_s)
+            self.at = max(self.at, time.monotonic() + self.stall_timeout_s)
 
     def _has_gained_slots(self, view: View) -> bool:
         owned: dict[int, SlotSet] = {}
@@ -77,7 +77,7 @@ class Deadline:
         return fewer
 
 
-class Work(Protocol[ViewT, StepT]):
+class Reconciler(Protocol[ViewT, StepT]):
     """The topology-specific part of a reconcile, which holds the spec, discovery and connections."""
 
     @property
@@ -126,7 +126,7 @@ class Hooks(Generic[ViewT, StepT]):
 
 
 def run(
-    work: Work[ViewT, StepT],
+    work: Reconciler[ViewT, StepT],
     *,
     deadline_s: float,
     progress: Callable[[Progress], None],
@@ -193,7 +193,7 @@ class _Attempts(Generic[StepT]):
 
 @dataclass
 class _Loop(Generic[ViewT, StepT]):
-    work: Work[ViewT, StepT]
+    work: Reconciler[ViewT, StepT]
     hooks: Hooks[ViewT, StepT]
     may_go_on: Callable[[], None]
     emitter: ProgressEmitter
@@ -275,7 +275,7 @@ class _Loop(Generic[ViewT, StepT]):
         now = time.monotonic()
         self._blocked_since = self._blocked_since or now
         self.emitter.say(f"Blocked: {plan.reason}", ())
-        if now - self._blocked_since >= max(self.settle_s, plan.passes_in_s):
+        if now - self._blocked_since >= max(self.settle_s, plan.grace_s):
             raise errors.Blocked(plan.reason, remedy=plan.remedy, view=view, done=self.emitter.done)
 
     def _check_deadline(self, plan: Round[StepT] | Blocked, view: ViewT) -> None:

@@ -148,18 +148,18 @@ def uncovered(layout: Layout) -> str:
     return f"slots {missing} are not assigned to any shard" if missing else ""
 
 
-def parse_layout(declared: Mapping[int, str]) -> Layout:
+def parse_layout(by_shard: Mapping[int, str]) -> Layout:
     """Parse `{0: "0-5460", 1: ...}` into a layout.
 
     Raises InvalidSlots if a value is not a slot set, the shards are not numbered 0 to n-1, or a slot is missing or
     duplicated.
     """
-    if sorted(declared) != list(range(len(declared))):
-        raise InvalidSlots(f"shards must be numbered consecutively from 0, got {', '.join(map(str, sorted(declared)))}")
+    if sorted(by_shard) != list(range(len(by_shard))):
+        raise InvalidSlots(f"shards must be numbered consecutively from 0, got {', '.join(map(str, sorted(by_shard)))}")
     layout: list[SlotSet] = []
-    for shard in range(len(declared)):
+    for shard in range(len(by_shard)):
         try:
-            layout.append(SlotSet.parse(declared[shard]))
+            layout.append(SlotSet.parse(by_shard[shard]))
         except InvalidSlots as e:
             raise InvalidSlots(e.problem, where=f"shard {shard}", remedy=e.remedy) from e
     problem = uncovered(tuple(layout))

@@ -93,9 +93,9 @@ def _as_file(text: str) -> Generator[str]:
 # ----------------------------------------------------------------------------------------------------------------------
 # Validation with OpenSSL, before a server loads the certificates.
 
-#: A certificate expires soon if less than `SOON_S` seconds and less than `SOON_PART` of its lifetime remain. Automatic
-#: renewal should have happened by then.
-SOON_S, SOON_PART = 10 * 86400.0, 0.2
+#: A certificate expires soon if less than `SOON_S` seconds and less than `EXPIRY_WARNING_FRACTION` of its lifetime
+#: remain. Automatic renewal should have happened by then.
+SOON_S, EXPIRY_WARNING_FRACTION = 10 * 86400.0, 0.2
 
 
 @dataclass(frozen=True)
@@ -127,7 +127,7 @@ def judge(certificates: Certificates, names: Iterable[str] = ()) -> CertificateC
     dns_names = [str(name) for kind, name in peer_cert.get("subjectAltName", ()) if kind == "DNS"]
     lacking = tuple(name for name in names if not any(_covers(pattern, name) for pattern in dns_names))
     not_before, not_after = (ssl.cert_time_to_seconds(peer_cert[key]) for key in ("notBefore", "notAfter"))
-    soon = not_after - time.time() < min(SOON_S, SOON_PART * (not_after - not_before))
+    soon = not_after - time.time() < min(SOON_S, EXPIRY_WARNING_FRACTION * (not_after - not_before))
     until = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(not_after)) if soon else ""
     try:
         _handshake(certificates, ssl.VERIFY_X509_STRICT)

@@ -26,7 +26,7 @@ class Why(StrEnum):
     CONNECT_FAILED = "connect failed"
     NOT_LISTENING = "not listening"
     NO_ANSWER = "no reply"
-    NOT_UNDERSTOOD = "invalid reply"
+    INVALID_REPLY = "invalid reply"
     AUTH_FAILED = "authentication failed"
     RIGHT_MISSING = "permission denied"
     LOADING = "loading"
@@ -100,13 +100,13 @@ class Job:
 
     Attributes:
         name: The job name, which is the same on both nodes.
-        gives: True if the reporting node is the source, false if it is the target.
+        is_source: True if the reporting node is the source, false if it is the target.
         other_id: The ID of the other node.
         message: The server's reason for a failure, or "".
     """
 
     name: str
-    gives: bool
+    is_source: bool
     other_id: str
     slots: SlotSet
     state: JobState
@@ -131,7 +131,7 @@ class NodeView:
         disk_trouble: The `DiskProblem` of its last write to disk, or "".
         writes_log: An AOF rewrite is running or scheduled.
         fresh: Its ID cannot be banned by a `CLUSTER FORGET`. Set by `NewNodeTracker`, never by a single observation.
-        lacked: Another node recently did not know it, so it may be forgotten again. Set by `NewNodeTracker`.
+        recently_unknown: Another node recently did not know it, so it may be forgotten again. Set by `NewNodeTracker`.
         memory: The memory usage, or None if it was not queried.
     """
 
@@ -159,28 +159,28 @@ class NodeView:
     disk_trouble: str = ""
     writes_log: bool = False
     fresh: bool = False
-    lacked: bool = False
+    recently_unknown: bool = False
     memory: Memory | None = None
 
     @property
-    def moves_atomically(self) -> bool:
+    def supports_atomic_migration(self) -> bool:
         """Return whether the server supports `CLUSTER MIGRATESLOTS` (Valkey 9.0 and later)."""
         return int(self.version.partition(".")[0] or 0) >= 9
 
     @property
-    def is_moving_slots(self) -> bool:
+    def is_migrating_slots(self) -> bool:
         """Return whether the node is the source or target of a running atomic slot migration."""
         return any(job.state is JobState.RUNNING for job in self.jobs)
 
     @property
     def running_jobs(self) -> tuple[Job, ...]:
         """Return the running atomic slot migrations of which the node is the source."""
-        return tuple(job for job in self.jobs if job.gives and job.state is JobState.RUNNING)
+        return tuple(job for job in self.jobs if job.is_source and job.state is JobState.RUNNING)
 
     @property
     def is_empty(self) -> bool:
         """Return whether the node is a primary without slots, keys or a migration in progress."""
-        busy = self.is_moving_slots or self.migrating or self.importing
+        busy = self.is_migrating_slots or self.migrating or self.importing
         return self.role is Role.PRIMARY and not (self.slots or self.keys or busy)
 
     @property
@@ -297,14 +297,14 @@ class Condition:
     message: str = ""
 
 
-class _Writes(Protocol):
+class _HasDiskProblem(Protocol):
     @property
     def member(self) -> Member: ...
     @property
     def disk_trouble(self) -> str: ...
 
 
-def disks_written(nodes: Iterable[_Writes]) -> Condition:
+def disks_written(nodes: Iterable[_HasDiskProblem]) -> Condition:
     """Return the DisksWritten condition. It applies only to members with PVCs."""
     failing = [f"{node.member}: {node.disk_trouble}" for node in nodes if node.disk_trouble]
     if not failing:
@@ -313,12 +313,12 @@ def disks_written(nodes: Iterable[_Writes]) -> Condition:
     return Condition(DISKS, Status.FALSE, "WriteFailed", message)
 
 
-def not_ready(amiss: Sequence[Condition]) -> Condition:
+def not_ready(unhealthy: Sequence[Condition]) -> Condition:
     """Return Ready=False for an instance whose plan is done but that has unhealthy conditions (at least one)."""
     message = "; ".join(
-        f"{condition.type} is {condition.status} ({condition.message or condition.reason})" for condition in amiss
+        f"{condition.type} is {condition.status} ({condition.message or condition.reason})" for condition in unhealthy
     )
-    return Condition("Ready", Status.FALSE, amiss[0].reason, message)
+    return Condition("Ready", Status.FALSE, unhealthy[0].reason, message)
 
 
 def few(texts: Iterable[str]) -> str:

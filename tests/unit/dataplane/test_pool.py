@@ -12,7 +12,7 @@ from valkey import exceptions as theirs
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.dataplane.cluster.views import S00, S01, S10, endpoint
 from valkeyctl.dataplane import errors, steps
-from valkeyctl.dataplane.client import Credentials, DirectDialer, ours, translated
+from valkeyctl.dataplane.client import Credentials, DirectDialer, ours, translating_errors
 from valkeyctl.dataplane.cluster.apply import COMMANDS_NEEDED, _commands
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.pool import fan_out
@@ -69,21 +69,21 @@ def test_nothing_to_do_is_done_at_once() -> None:
         (theirs.AuthenticationError("invalid username-password pair"), errors.AuthFailed),
         (theirs.ResponseError("WRONGPASS invalid"), errors.AuthFailed),
         (theirs.ResponseError("NOAUTH Authentication required."), errors.AuthFailed),
-        (theirs.NoPermissionError("User x has no permissions to run the 'info' command"), errors.RightMissing),
+        (theirs.NoPermissionError("User x has no permissions to run the 'info' command"), errors.NoPermissionError),
         (theirs.BusyLoadingError("loading"), errors.Loading),
         (theirs.ResponseError("ERR unknown command"), errors.ErrorReply),
         (theirs.TimeoutError("Timeout reading from socket"), errors.NoAnswer),
         (TimeoutError("timed out"), errors.NoAnswer),
         (theirs.ConnectionError("Error 111 connecting"), errors.ConnectFailed),
         (ConnectionResetError("reset"), errors.ConnectFailed),
-        (ConnectionRefusedError(111, "Connection refused"), errors.NotListening),
+        (ConnectionRefusedError(111, "Connection refused"), errors.NotListeningError),
         (ssl.SSLCertVerificationError("self-signed certificate"), errors.ConnectFailed),
         (theirs.InvalidResponse("Protocol Error"), errors.NotUnderstood),
         (ValueError("invalid literal"), errors.NotUnderstood),
     ],
 )
 def test_translates_errors_and_keeps_their_cause(error: Exception, kind: type[errors.ValkeyctlError]) -> None:
-    with pytest.raises(kind) as caught, translated(endpoint(S00, "10.0.0.1")):
+    with pytest.raises(kind) as caught, translating_errors(endpoint(S00, "10.0.0.1")):
         raise error
     assert caught.value.__cause__ is error
     assert "t-s0-0 (10.0.0.1:6379)" in str(caught.value)
@@ -91,7 +91,7 @@ def test_translates_errors_and_keeps_their_cause(error: Exception, kind: type[er
 
 def test_our_own_errors_pass_and_long_texts_are_cut() -> None:
     mine = errors.Blocked("needs a person", remedy="Ask one.")
-    with pytest.raises(errors.Blocked) as caught, translated(endpoint(S00, "10.0.0.1")):
+    with pytest.raises(errors.Blocked) as caught, translating_errors(endpoint(S00, "10.0.0.1")):
         raise mine
     assert caught.value is mine
     assert str(mine) == "needs a person. Ask one."

@@ -12,7 +12,7 @@ from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.migrate import giving
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.progress import MB, MoveClock, Weight, amount, told
+from valkeyctl.dataplane.progress import MB, MigrationProgress, Weight, amount, told
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, moved, planned_layout
 
 ALL = SlotSet.span(0, 99)
@@ -101,7 +101,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
 
 
 def test_the_line_changes_no_more_than_twice_a_second(clock: list[float]) -> None:
-    moves, lines = MoveClock(), list[str]()
+    moves, lines = MigrationProgress(), list[str]()
     for number in range(64):
         moves.see(SlotSet.span(number, 99), moving=True)
         lines.append(moves.line())
@@ -114,11 +114,11 @@ def test_the_line_changes_no_more_than_twice_a_second(clock: list[float]) -> Non
 
 
 def test_waiting_for_a_shard_that_joins_is_no_measure_of_the_pace(clock: list[float]) -> None:
-    moves = MoveClock()
+    moves = MigrationProgress()
     moves.see(ALL, moving=False)
     assert moves.line() == "", "nothing is moved yet: what is waited for is told"
     clock[0] += 60
-    assert not moves.wants_weight
+    assert not moves.should_measure
     moves.begin()
     assert moves.line() == "0 of 100 slots migrated"
     clock[0] += 1
@@ -127,18 +127,18 @@ def test_waiting_for_a_shard_that_joins_is_no_measure_of_the_pace(clock: list[fl
 
 
 def test_what_slots_hold_is_asked_once_and_only_where_it_takes_its_time(clock: list[float]) -> None:
-    moves = MoveClock()
+    moves = MigrationProgress()
     moves.see(ALL, moving=True)
-    assert not moves.wants_weight
-    clock[0] += progress.WEIGH_AFTER_S
-    assert moves.wants_weight
+    assert not moves.should_measure
+    clock[0] += progress.MEASURE_AFTER_S
+    assert moves.should_measure
     moves.weight = Weight(unknown=ALL)
-    assert not moves.wants_weight, "nobody told: it goes on without"
+    assert not moves.should_measure, "nobody told: it goes on without"
     assert moves.line() == "0 of 100 slots migrated"
 
 
 def test_slots_that_are_seen_again_are_counted_once_and_others_begin_anew(clock: list[float]) -> None:
-    moves = MoveClock()
+    moves = MigrationProgress()
     moves.see(ALL, moving=True)
     moves.see(EMPTY, moving=False)
     moves.see(SlotSet.span(90, 99), moving=True)

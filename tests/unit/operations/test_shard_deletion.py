@@ -139,7 +139,7 @@ def cut_short(*, since_9: bool) -> World:
         assert isinstance(what, Round)
         for step in what.actions:
             world.take(step)
-        if any(node.importing or node.is_moving_slots for node in world.view().nodes.values()):
+        if any(node.importing or node.is_migrating_slots for node in world.view().nodes.values()):
             return world
         world.settle()
 

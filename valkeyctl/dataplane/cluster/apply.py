@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from valkeyctl.dataplane import errors, steps
 from valkeyctl.dataplane.client import Command, Dialer, Session
 from valkeyctl.dataplane.cluster import parse
-from valkeyctl.dataplane.cluster.migrate import Move, carry_out_moves
+from valkeyctl.dataplane.cluster.migrate import Move, apply_migrations
 from valkeyctl.dataplane.model import Endpoint, Member, where
 from valkeyctl.dataplane.pool import ConnectionPool
 from valkeyctl.dataplane.steps import Action, see_through
@@ -45,7 +45,7 @@ COMMANDS_NEEDED: tuple[str, ...] = (
 
 The user also needs access to all keys, because `MIGRATE` authenticates to the target as that user.
 """
-COMMANDS_NEEDED_SINCE_9: tuple[str, ...] = (
+REQUIRED_COMMANDS_SINCE_9: tuple[str, ...] = (
     "cluster|getslotmigrations",
     "cluster|migrateslots",
 )
@@ -60,7 +60,7 @@ _TOOK_EFFECT: Mapping[type[Action], tuple[str, ...]] = {
     steps.Switchover: ("CLUSTER FAILOVER to a replica",),
 }
 
-_HOW: Mapping[type[Action], tuple[str, ...]] = {
+_FAILOVER_OPTIONS: Mapping[type[Action], tuple[str, ...]] = {
     # FORCE skips coordination with the lost primary. Unlike TAKEOVER, it still needs a majority vote.
     steps.Promote: ("FORCE",),
     steps.TakeOver: ("TAKEOVER",),
@@ -74,14 +74,14 @@ def apply(step: Action, endpoints: Mapping[Member, Endpoint], dialer: Dialer, *,
 
     Connects only to addresses in `endpoints`. Raises `errors.Unreachable`, `errors.Refused` or `errors.ErrorReply`.
     """
-    with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=1) as links:
-        failed = apply_all(links, [step], endpoints)
+    with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=1) as pool:
+        failed = apply_all(pool, [step], endpoints)
     for error in failed.values():
         raise error
 
 
 def apply_all(
-    links: ConnectionPool, todo: Sequence[Action], endpoints: Mapping[Member, Endpoint]
+    pool: ConnectionPool, actions: Sequence[Action], endpoints: Mapping[Member, Endpoint]
 ) -> Mapping[Action, errors.ValkeyctlError]:
     """Apply steps to all members in parallel; the steps of one member are pipelined in order.
 
@@ -90,7 +90,7 @@ def apply_all(
     by_member: dict[Member, list[Action]] = defaultdict(list)
     moves: list[Move] = []
     failed: dict[Action, errors.ValkeyctlError] = {}
-    for step in todo:
+    for step in actions:
         missing = next((m for m in _involved_members(step) if m not in endpoints), None)
         if missing is not None:
             failed[step] = errors.ConnectFailed(f"{missing} has no Pod with an IP address", where=step.describe())
@@ -99,23 +99,23 @@ def apply_all(
         else:
             by_member[step.member].append(step)
 
-    def talk(session: Session) -> Mapping[Action, errors.ValkeyctlError]:
+    def query(session: Session) -> Mapping[Action, errors.ValkeyctlError]:
         return _apply_on_member(session, by_member[session.endpoint.member], endpoints)
 
-    for member, result in links.each({member: endpoints[member] for member in by_member}, talk).items():
+    for member, result in pool.each({member: endpoints[member] for member in by_member}, query).items():
         failed.update(dict.fromkeys(by_member[member], result) if isinstance(result, errors.ValkeyctlError) else result)
     # Slot migrations are slow, so they run last.
-    return {**failed, **carry_out_moves(links, moves, endpoints)} if moves else failed
+    return {**failed, **apply_migrations(pool, moves, endpoints)} if moves else failed
 
 
 def _apply_on_member(
-    session: Session, todo: Sequence[Action], endpoints: Mapping[Member, Endpoint]
+    session: Session, actions: Sequence[Action], endpoints: Mapping[Member, Endpoint]
 ) -> Mapping[Action, errors.ValkeyctlError]:
-    if any(isinstance(step, steps.Switchover) for step in todo):
+    if any(isinstance(step, steps.Switchover) for step in actions):
         # After a full sync, the primary holds back the replication stream until the replica sends REPLCONF ACK, which
         # it does once a second. Requesting the ACK cuts the switchover's write pause from 0.7 s to 0.05 s (measured).
         session.tell(parse.SAY_HOW_FAR)
-    commands = [(step, command) for step in todo for command in _commands(step, endpoints)]
+    commands = [(step, command) for step in actions for command in _commands(step, endpoints)]
     replies = session.ask([command for _, command in commands])
     failed: dict[Action, errors.ValkeyctlError] = {}
     for (step, _), reply in zip(commands, replies, strict=True):
@@ -125,10 +125,10 @@ def _apply_on_member(
         if isinstance(step, steps.Detach) and _subcommand_unknown(failed[step]):
             del failed[step]
             failed.update(_detach_by_reset(session, step))
-    failovers = [step for step in todo if isinstance(step, steps.Promote | steps.Switchover) and step not in failed]
+    failovers = [step for step in actions if isinstance(step, steps.Promote | steps.Switchover) and step not in failed]
     if failovers:
         see_through(lambda: _is_primary(session), lambda: session.ask(_commands(failovers[0], endpoints)))
-    emptied = next((s for s in todo if isinstance(s, steps.Detach | steps.Leave) and s not in failed), None)
+    emptied = next((s for s in actions if isinstance(s, steps.Detach | steps.Leave) and s not in failed), None)
     if emptied is not None:
         failed.update(_flush_persisted_keys(session, emptied))
     return failed
@@ -151,7 +151,7 @@ def _commands(step: Action, endpoints: Mapping[Member, Endpoint]) -> list[Comman
         case steps.Detach():
             return [("CLUSTER", "REPLICATE", "NO", "ONE")]
         case steps.Promote() | steps.TakeOver() | steps.Switchover():
-            return [("CLUSTER", "FAILOVER", *_HOW[type(step)])]
+            return [("CLUSTER", "FAILOVER", *_FAILOVER_OPTIONS[type(step)])]
         case steps.Forget(node_id=node_id):
             return [("CLUSTER", "FORGET", node_id)]
         case steps.CloseSlot(slot=slot):
@@ -189,7 +189,7 @@ def _flush_persisted_keys(session: Session, step: Action) -> Mapping[Action, err
     A detached or reset replica drops its keys from memory but not from disk. After a restart it would load them and
     claim their slots.
     """
-    replies = session.ask([parse.WHO, parse.DATABASES])
+    replies = session.ask([parse.CLUSTER_NODES, parse.DATABASES])
     if parse.is_empty_primary(*replies):
         replies = session.ask([("FLUSHALL", "SYNC")])
     error = next((reply for reply in replies if isinstance(reply, errors.ValkeyctlError)), None)
@@ -198,7 +198,7 @@ def _flush_persisted_keys(session: Session, step: Action) -> Mapping[Action, err
 
 def _detach_by_reset(session: Session, step: steps.Detach) -> Mapping[Action, errors.ValkeyctlError]:
     """Detach a replica with `CLUSTER RESET SOFT`, the only way before Valkey 9.0. Fails if it is not a replica."""
-    nodes_reply = session.ask([parse.WHO])[0]
+    nodes_reply = session.ask([parse.CLUSTER_NODES])[0]
     if not (isinstance(nodes_reply, bytes) and parse.is_replica(nodes_reply)):
         return {step: errors.ErrorReply("the node is no longer a replica", where=where(session.endpoint))}
     reply = session.ask([("CLUSTER", "RESET", "SOFT")])[0]

@@ -32,10 +32,10 @@ from valkeyctl.dataplane.view import View
 # ----------------------------------------------------------------------------------------------------------------------
 # The estimate. Pure.
 
-LIMIT, POLICY = "maxmemory", "maxmemory-policy"
-SURE = 1.03
+LIMIT, MAXMEMORY_POLICY = "maxmemory", "maxmemory-policy"
+OVERFULL_RATIO = 1.03
 """The multiple of `maxmemory` above which an estimate certainly does not fit."""
-NO_POLICY = "noeviction"
+DEFAULT_POLICY = "noeviction"
 """Valkey's default `maxmemory-policy`."""
 _MAX_SHOWN = 4
 _UNKNOWN = Memory(0, "")
@@ -60,10 +60,10 @@ class Crowded:
     @property
     def refuses_writes(self) -> bool:
         """Return whether the shard would certainly reject writes."""
-        return self.stays > SURE * self.limit
+        return self.stays > OVERFULL_RATIO * self.limit
 
 
-def crowded(k: ClusterState, keys: Mapping[int, int], settings: Mapping[str, str]) -> tuple[Crowded, ...]:
+def crowded(state: ClusterState, keys: Mapping[int, int], settings: Mapping[str, str]) -> tuple[Crowded, ...]:
     """Return the shards that would grow and exceed `maxmemory`.
 
     Args:
@@ -71,51 +71,57 @@ def crowded(k: ClusterState, keys: Mapping[int, int], settings: Mapping[str, str
         settings: The `maxmemory` and `maxmemory-policy` that all servers are about to get. Missing settings default to
             each server's live value.
     """
-    return _over_limit(k, *_net_bytes(k, keys), settings)
+    return _over_limit(state, *_net_bytes(state, keys), settings)
 
 
-def fits_anyway(k: ClusterState, settings: Mapping[str, str]) -> bool:
+def fits_without_counting(state: ClusterState, settings: Mapping[str, str]) -> bool:
     """Return whether every target could hold all the data of its sources, so that keys need not be counted.
 
     See `crowded` for `settings`.
     """
     incoming = defaultdict[int, float](float)
-    for member, shard, _ in _transfers(k):
-        incoming[shard] += (k.view.nodes[member].memory or _UNKNOWN).data
-    return not _over_limit(k, incoming, defaultdict(float), settings)
+    for member, shard, _ in _transfers(state):
+        incoming[shard] += (state.view.nodes[member].memory or _UNKNOWN).data
+    return not _over_limit(state, incoming, defaultdict(float), settings)
 
 
 def _over_limit(
-    k: ClusterState, gets: Mapping[int, float], gets_expiring: Mapping[int, float], settings: Mapping[str, str]
+    state: ClusterState,
+    incoming: Mapping[int, float],
+    incoming_expiring: Mapping[int, float],
+    settings: Mapping[str, str],
 ) -> tuple[Crowded, ...]:
-    primaries = {shard.index: shard.primary for shard in decide_shards(k)}
+    primaries = {shard.index: shard.primary for shard in decide_shards(state)}
     result: list[Crowded] = []
-    for shard in range(k.spec.shards):
+    for shard in range(state.spec.shards):
         primary = primaries.get(shard)
         memory = (primary.memory if primary is not None else None) or _UNKNOWN
-        limit, policy = int(settings.get(LIMIT, memory.limit)), settings.get(POLICY, memory.policy) or NO_POLICY
-        needs = memory.used + gets[shard]
-        if gets[shard] <= 0 or not 0 < limit < needs:
+        limit, policy = (
+            int(settings.get(LIMIT, memory.limit)),
+            settings.get(MAXMEMORY_POLICY, memory.policy) or DEFAULT_POLICY,
+        )
+        needs = memory.used + incoming[shard]
+        if incoming[shard] <= 0 or not 0 < limit < needs:
             continue
-        expiring = memory.data * _fraction(memory.expiring, memory.keys) + gets_expiring[shard]
+        expiring = memory.data * _fraction(memory.expiring, memory.keys) + incoming_expiring[shard]
         evictable = needs if policy.startswith("allkeys-") else expiring if policy.startswith("volatile-") else 0.0
         result.append(Crowded(shard, needs, limit, needs - evictable, policy))
     return tuple(result)
 
 
-def _transfers(k: ClusterState) -> Iterator[tuple[Member, int, SlotSet]]:
+def _transfers(state: ClusterState) -> Iterator[tuple[Member, int, SlotSet]]:
     """Yield the source member, the target shard and the slots of each pending migration."""
-    for member, owned in k.owned.items():
-        for shard, wanted in enumerate(k.target):
+    for member, owned in state.owned.items():
+        for shard, wanted in enumerate(state.target):
             if shard != member.shard and (slots := owned & wanted):
                 yield member, shard, slots
 
 
-def _net_bytes(k: ClusterState, keys: Mapping[int, int]) -> tuple[Mapping[int, float], Mapping[int, float]]:
+def _net_bytes(state: ClusterState, keys: Mapping[int, int]) -> tuple[Mapping[int, float], Mapping[int, float]]:
     """Return the net bytes that each shard gains: in total, and in keys with a TTL."""
     total, expiring = defaultdict[int, float](float), defaultdict[int, float](float)
-    for member, shard, slots in _transfers(k):
-        memory = k.view.nodes[member].memory or _UNKNOWN
+    for member, shard, slots in _transfers(state):
+        memory = state.view.nodes[member].memory or _UNKNOWN
         size = memory.data * _fraction(sum(keys.get(slot, 0) for slot in slots), memory.keys)
         for index, delta in ((shard, size), (member.shard, -size)):
             total[index] += delta
@@ -123,13 +129,13 @@ def _net_bytes(k: ClusterState, keys: Mapping[int, int]) -> tuple[Mapping[int, f
     return total, expiring
 
 
-def _fraction(some: int, of: int) -> float:
-    return min(1.0, some / of) if of else 0.0
+def _fraction(part: int, of: int) -> float:
+    return min(1.0, part / of) if of else 0.0
 
 
-def refusal(found: Sequence[Crowded]) -> Blocked | None:
+def refusal(shards: Sequence[Crowded]) -> Blocked | None:
     """Return `Blocked` if a shard would certainly reject writes after the migration, otherwise None."""
-    full = [entry for entry in found if entry.refuses_writes]
+    full = [entry for entry in shards if entry.refuses_writes]
     if not full:
         return None
     return Blocked(
@@ -141,22 +147,22 @@ def refusal(found: Sequence[Crowded]) -> Blocked | None:
     )
 
 
-def warning(found: Sequence[Crowded]) -> str:
+def warning(shards: Sequence[Crowded]) -> str:
     """Return a warning about the effect of migrating despite the crowded shards, or "" if there are none."""
-    if not found:
+    if not shards:
         return ""
-    policy, over = found[0].policy, sum(entry.needs - entry.limit for entry in found)
-    if found[0].stays < found[0].needs:
-        return f"`{policy}` will evict {amount(over)} of keys: {_describe(found)}"
-    return f"shards will be full, and `{policy}` will reject writes: {_describe(found)}"
+    policy, over = shards[0].policy, sum(entry.needs - entry.limit for entry in shards)
+    if shards[0].stays < shards[0].needs:
+        return f"`{policy}` will evict {amount(over)} of keys: {_describe(shards)}"
+    return f"shards will be full, and `{policy}` will reject writes: {_describe(shards)}"
 
 
-def _describe(found: Sequence[Crowded]) -> str:
+def _describe(shards: Sequence[Crowded]) -> str:
     lines = [
         f"shard {entry.shard} would need {amount(entry.needs, of=entry.limit)} of `maxmemory`"
-        for entry in found[:_MAX_SHOWN]
+        for entry in shards[:_MAX_SHOWN]
     ]
-    return ", ".join(lines) + (f", and {len(found) - _MAX_SHOWN} more" if len(found) > _MAX_SHOWN else "")
+    return ", ".join(lines) + (f", and {len(shards) - _MAX_SHOWN} more" if len(shards) > _MAX_SHOWN else "")
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -193,53 +199,53 @@ class CapacityCheck:
 
         Raises `errors.Blocked` if they do not fit with the desired settings either, before anything has been changed.
         """
-        k = ClusterState(spec, view)
-        if fits_anyway(k, self.settings) and fits_anyway(k, {}):
+        state = ClusterState(spec, view)
+        if fits_without_counting(state, self.settings) and fits_without_counting(state, {}):
             return False
-        keys = self._count_keys(k, view)
-        blocked = refusal(crowded(k, keys, self.settings))
+        keys = self._count_keys(state, view)
+        blocked = refusal(crowded(state, keys, self.settings))
         if blocked is not None:
             raise errors.Blocked(blocked.reason, remedy=blocked.remedy, view=view)
-        return bool(crowded(k, keys, {}))
+        return bool(crowded(state, keys, {}))
 
-    def judge(self, spec: Spec, view: View, what: Plan) -> Plan:
+    def judge(self, spec: Spec, view: View, next_plan: Plan) -> Plan:
         """Return the plan, without new slot migrations if memory settings are pending or the slots do not fit.
 
         Read-only. Counts the keys on the source nodes once.
         """
         if (
             self._passed
-            or not isinstance(what, Round)
-            or all(_without_new_slots(step) == step for step in what.actions)
+            or not isinstance(next_plan, Round)
+            or all(_without_new_slots(step) == step for step in next_plan.actions)
         ):
-            return what
-        k, now = ClusterState(spec, view), time.monotonic()
+            return next_plan
+        state, now = ClusterState(spec, view), time.monotonic()
         self._until = self._until or now + PATIENCE_S
-        keys = self._count_keys(k, view)
-        crowded_shards, pending = crowded(k, keys, {}), self._pending_setting(k)
+        keys = self._count_keys(state, view)
+        crowded_shards, pending = crowded(state, keys, {}), self._pending_setting(state)
         # If the slots fit with both the live and the desired settings, do not wait: those may need new Pods.
-        if pending is not None and now < self._until and (crowded_shards or crowded(k, keys, self.settings)):
-            return _without_moves(what, pending)
+        if pending is not None and now < self._until and (crowded_shards or crowded(state, keys, self.settings)):
+            return _without_moves(next_plan, pending)
         blocked = refusal(crowded_shards)
         if blocked is not None:
-            return _without_moves(what, blocked)
+            return _without_moves(next_plan, blocked)
         if crowded_shards:
             self.warn(warning(crowded_shards))
         self._passed = True
-        return what
+        return next_plan
 
-    def _count_keys(self, k: ClusterState, view: View) -> Mapping[int, int]:
+    def _count_keys(self, state: ClusterState, view: View) -> Mapping[int, int]:
         """Return the key count of each slot to migrate. The servers are queried only once."""
         if self.keys is None:
-            with ConnectionPool(self.dialer, timeout_s=ANSWER_S, max_parallel=MAX_SHARDS) as links:
-                self.keys = weigh(links, giving(k), view.endpoints).keys
+            with ConnectionPool(self.dialer, timeout_s=ANSWER_S, max_parallel=MAX_SHARDS) as pool:
+                self.keys = weigh(pool, giving(state), view.endpoints).keys
         return self.keys
 
-    def _pending_setting(self, k: ClusterState) -> Wait | None:
+    def _pending_setting(self, state: ClusterState) -> Wait | None:
         """Return a wait for the first primary whose memory settings differ from the desired ones, or None."""
-        for shard in decide_shards(k):
-            memory = shard.primary.memory if shard.primary is not None and shard.index < k.spec.shards else None
-            live = {LIMIT: str(memory.limit), POLICY: memory.policy} if memory is not None else {}
+        for shard in decide_shards(state):
+            memory = shard.primary.memory if shard.primary is not None and shard.index < state.spec.shards else None
+            live = {LIMIT: str(memory.limit), MAXMEMORY_POLICY: memory.policy} if memory is not None else {}
             for name, value in live.items():
                 if shard.primary is not None and self.settings.get(name, value) != value:
                     return Wait(shard.primary.member, f"it has the desired {name}, before slots migrate")
@@ -255,9 +261,9 @@ def _without_new_slots(step: Action) -> Action | None:
     return step
 
 
-def _without_moves(what: Round[Action], why: Wait | Blocked) -> Plan:
-    actions = tuple(remainder for step in what.actions if (remainder := _without_new_slots(step)) is not None)
-    if isinstance(why, Wait):
-        return replace(what, actions=actions, waits=(*what.waits, why))
-    blocked = together([why, *([what.blocked] if what.blocked else [])])
-    return replace(what, actions=actions, blocked=blocked) if actions or what.waits else blocked
+def _without_moves(next_plan: Round[Action], reason: Wait | Blocked) -> Plan:
+    actions = tuple(remainder for step in next_plan.actions if (remainder := _without_new_slots(step)) is not None)
+    if isinstance(reason, Wait):
+        return replace(next_plan, actions=actions, waits=(*next_plan.waits, reason))
+    blocked = together([reason, *([next_plan.blocked] if next_plan.blocked else [])])
+    return replace(next_plan, actions=actions, blocked=blocked) if actions or next_plan.waits else blocked

@@ -73,21 +73,21 @@ def report(spec: Spec, view: View) -> Report:
     The phase is Ready exactly when `plan` returns `Done` and no member fails to write to its PVC. Disks are checked
     separately because no plan step can free disk space.
     """
-    k = ClusterState(spec, view)
-    shards = decide_shards(k)
+    state = ClusterState(spec, view)
+    shards = decide_shards(state)
     current_plan = plan(spec, view)
-    owners = {shard.index: shard.primary for shard in shards if shard.primary and shard.primary.member in k.owned}
+    owners = {shard.index: shard.primary for shard in shards if shard.primary and shard.primary.member in state.owned}
     conditions = (
         _ready(current_plan),
-        _members_present(k),
-        _members_known(k),
-        _slots_covered(k, shards),
-        _no_open_slots(k),
-        _replicas_in_sync(k, shards),
-        _serving(k),
-        *((disks_written(k.nodes.values()),) if spec.persistent else ()),
+        _members_present(state),
+        _members_known(state),
+        _slots_covered(state, shards),
+        _no_open_slots(state),
+        _replicas_in_sync(state, shards),
+        _serving(state),
+        *((disks_written(state.nodes.values()),) if spec.persistent else ()),
     )
-    phase = _phase(k, current_plan)
+    phase = _phase(state, current_plan)
     failing = [condition for condition in conditions if condition.type == DISKS and condition.status is Status.FALSE]
     if phase is Phase.READY and failing:
         phase, conditions = Phase.DEGRADED, (not_ready(failing), *conditions[1:])
@@ -95,45 +95,45 @@ def report(spec: Spec, view: View) -> Report:
         phase=phase,
         conditions=conditions,
         primaries={f"s{index}": primary.endpoint.pod for index, primary in owners.items()},
-        layout=_layout(k),
+        layout=_layout(state),
         server_version=", ".join(sorted({node.version for node in view.nodes.values()})),
-        members=tuple(_member(k, shards, member) for member in spec.members),
+        members=tuple(_member(state, shards, member) for member in spec.members),
     )
 
 
-def _layout(k: ClusterState) -> Layout:
+def _layout(state: ClusterState) -> Layout:
     """Return the slots that each shard owns, including leaving shards that still own some."""
-    shards = max((k.spec.shards, *(member.shard + 1 for member in k.owned)))
-    return tuple(union(v for m, v in k.owned.items() if m.shard == shard) for shard in range(shards))
+    shards = max((state.spec.shards, *(member.shard + 1 for member in state.owned)))
+    return tuple(union(v for m, v in state.owned.items() if m.shard == shard) for shard in range(shards))
 
 
-def _phase(k: ClusterState, what: Plan) -> Phase:
-    if not k.nodes:
+def _phase(state: ClusterState, next_plan: Plan) -> Phase:
+    if not state.nodes:
         return Phase.UNREACHABLE
-    if isinstance(what, Done):
+    if isinstance(next_plan, Done):
         return Phase.READY
-    covered = len(union(k.owned.values())) == len(union(k.spec.layout))
-    serving = covered and all(node.state_ok for node in k.nodes.values())
-    if serving and isinstance(what, Round) and what.to_move:
+    covered = len(union(state.owned.values())) == len(union(state.spec.layout))
+    serving = covered and all(node.state_ok for node in state.nodes.values())
+    if serving and isinstance(next_plan, Round) and next_plan.slots_to_migrate:
         return Phase.REBALANCING
-    if serving and (k.spec.formed or isinstance(what, Blocked)):
+    if serving and (state.spec.formed or isinstance(next_plan, Blocked)):
         return Phase.DEGRADED
-    if isinstance(what, Blocked) or (k.spec.formed and not covered):
+    if isinstance(next_plan, Blocked) or (state.spec.formed and not covered):
         return Phase.FAILED
-    return Phase.DEGRADED if k.spec.formed else Phase.INITIALIZING
+    return Phase.DEGRADED if state.spec.formed else Phase.INITIALIZING
 
 
-def _ready(what: Plan) -> Condition:
-    if isinstance(what, Done):
+def _ready(next_plan: Plan) -> Condition:
+    if isinstance(next_plan, Done):
         return Condition("Ready", Status.TRUE, "AsDeclared")
-    if isinstance(what, Blocked):
-        return Condition("Ready", Status.FALSE, "Blocked", f"{what.reason}. {what.remedy}".rstrip(". ") + ".")
-    blocked = f"{what.blocked.reason}. {what.blocked.remedy}".rstrip(". ") + ". " if what.blocked else ""
-    return Condition("Ready", Status.FALSE, "Converging", blocked + few(what.describe()))
+    if isinstance(next_plan, Blocked):
+        return Condition("Ready", Status.FALSE, "Blocked", f"{next_plan.reason}. {next_plan.remedy}".rstrip(". ") + ".")
+    blocked = f"{next_plan.blocked.reason}. {next_plan.blocked.remedy}".rstrip(". ") + ". " if next_plan.blocked else ""
+    return Condition("Ready", Status.FALSE, "Converging", blocked + few(next_plan.describe()))
 
 
-def _members_present(k: ClusterState) -> Condition:
-    missing = k.awaited
+def _members_present(state: ClusterState) -> Condition:
+    missing = state.awaited
     if not missing:
         return Condition("MembersPresent", Status.TRUE, "AllAnswer")
     absent = [str(member) for member, outcome in missing.items() if isinstance(outcome, Absent)]
@@ -145,57 +145,57 @@ def _members_present(k: ClusterState) -> Condition:
     return Condition("MembersPresent", Status.FALSE, reason, few(parts))
 
 
-def _members_known(k: ClusterState) -> Condition:
-    nodes = list(k.nodes.values())
+def _members_known(state: ClusterState) -> Condition:
+    nodes = list(state.nodes.values())
     unknown = [
         f"{a.member} is not connected to {b.member}" for a in nodes for b in nodes if a is not b and not knows(a, b)
     ]
     stale = [
-        f"{', '.join(map(str, sorted(g.told_by)))} still {'lists' if len(g.told_by) == 1 else 'list'} {g}"
-        for g in k.ghosts
+        f"{', '.join(map(str, sorted(g.entries)))} still {'lists' if len(g.entries) == 1 else 'list'} {g}"
+        for g in state.stale_nodes
         # A node that may return is not a stale entry.
         if g.kind is not Kind.AWAY
     ]
     if unknown or stale:
         reason = "NotAllKnown" if unknown else "StaleEntries"
         return Condition("MembersKnown", Status.FALSE, reason, few([*unknown, *stale]))
-    return _unless_missing(k, "MembersKnown", "AllKnown")
+    return _unless_missing(state, "MembersKnown", "AllKnown")
 
 
-def _slots_covered(k: ClusterState, shards: Sequence[Shard]) -> Condition:
-    owned = [union(v for m, v in k.owned.items() if m.shard == shard) for shard in range(k.spec.shards)]
-    target = k.target[: k.spec.shards]
+def _slots_covered(state: ClusterState, shards: Sequence[Shard]) -> Condition:
+    owned = [union(v for m, v in state.owned.items() if m.shard == shard) for shard in range(state.spec.shards)]
+    target = state.target[: state.spec.shards]
     lacking = {shard: wanted - owned[shard] for shard, wanted in enumerate(target) if wanted - owned[shard]}
     if lacking:
-        unowned = union(lacking.values()) - union(k.owned.values())
+        unowned = union(lacking.values()) - union(state.owned.values())
         reason = "SlotsWithoutOwner" if unowned else "SlotsElsewhere"
         messages = [f"shard {shard} lacks slots {slots}" for shard, slots in lacking.items()]
-        status = Status.UNKNOWN if unowned and k.awaited else Status.FALSE
+        status = Status.UNKNOWN if unowned and state.awaited else Status.FALSE
         return Condition("SlotsCovered", status, reason, few(messages))
     primaries = [shard.primary for shard in shards if shard.primary is not None]
     disagreements = [
         f"{node.member} disagrees about the slots of {primary.member}"
-        for node in k.nodes.values()
+        for node in state.nodes.values()
         for primary in primaries
-        if not agrees(k, node, primary)
+        if not agrees(state, node, primary)
     ]
     if disagreements:
         return Condition("SlotsCovered", Status.FALSE, "NotAgreed", few(disagreements))
     return Condition("SlotsCovered", Status.TRUE, "AsPlanned")
 
 
-def _no_open_slots(k: ClusterState) -> Condition:
+def _no_open_slots(state: ClusterState) -> Condition:
     open_slots = [
         f"{node.member} has slot {slot} open"
-        for node in k.nodes.values()
+        for node in state.nodes.values()
         for slot in sorted({*node.migrating, *node.importing})
     ]
     if open_slots:
         return Condition("NoOpenSlots", Status.FALSE, "OpenSlots", few(open_slots))
-    return _unless_missing(k, "NoOpenSlots", "AllStable")
+    return _unless_missing(state, "NoOpenSlots", "AllStable")
 
 
-def _replicas_in_sync(k: ClusterState, shards: Sequence[Shard]) -> Condition:
+def _replicas_in_sync(state: ClusterState, shards: Sequence[Shard]) -> Condition:
     behind = [
         f"{node.member} is not in sync with {shard.primary.member if shard.primary else 'a primary'}"
         for shard in shards
@@ -204,28 +204,28 @@ def _replicas_in_sync(k: ClusterState, shards: Sequence[Shard]) -> Condition:
     ]
     if behind:
         return Condition("ReplicasInSync", Status.FALSE, "NotInSync", few(behind))
-    return _unless_missing(k, "ReplicasInSync", "AllInSync")
+    return _unless_missing(state, "ReplicasInSync", "AllInSync")
 
 
-def _serving(k: ClusterState) -> Condition:
-    failing = [f"{node.member} reports cluster_state:fail" for node in k.nodes.values() if not node.state_ok]
+def _serving(state: ClusterState) -> Condition:
+    failing = [f"{node.member} reports cluster_state:fail" for node in state.nodes.values() if not node.state_ok]
     if failing:
         return Condition("Serving", Status.FALSE, "ClusterDown", few(failing))
-    return _unless_missing(k, "Serving", "ClusterOk")
+    return _unless_missing(state, "Serving", "ClusterOk")
 
 
-def _unless_missing(k: ClusterState, kind: str, reason: str) -> Condition:
+def _unless_missing(state: ClusterState, kind: str, reason: str) -> Condition:
     """Return a True condition, or Unknown if a required member did not respond."""
-    if not k.awaited:
+    if not state.awaited:
         return Condition(kind, Status.TRUE, reason)
-    names = ", ".join(str(member) for member in k.awaited)
+    names = ", ".join(str(member) for member in state.awaited)
     return Condition(kind, Status.UNKNOWN, "MembersMissing", f"unknown for {names}")
 
 
-def _member(k: ClusterState, shards: Sequence[Shard], member: Member) -> MemberReport:
-    outcome = k.view.outcomes[member]
+def _member(state: ClusterState, shards: Sequence[Shard], member: Member) -> MemberReport:
+    outcome = state.view.outcomes[member]
     if isinstance(outcome, Absent):
-        return MemberReport(member, pod_name(k.spec.instance, member), "absent")
+        return MemberReport(member, pod_name(state.spec.instance, member), "absent")
     if not isinstance(outcome, NodeView):
         return MemberReport(member, outcome.endpoint.pod, outcome.why.value, node_id=outcome.node_id)
     primary = shards[member.shard].primary
@@ -234,7 +234,7 @@ def _member(k: ClusterState, shards: Sequence[Shard], member: Member) -> MemberR
         outcome.endpoint.pod,
         outcome.role.value,
         node_id=outcome.node_id,
-        slots=str(k.owned.get(member, "")),
+        slots=str(state.owned.get(member, "")),
         keys=outcome.keys,
         in_sync=outcome.role is Role.PRIMARY or (primary is not None and in_sync(outcome, primary)),
         version=outcome.version,

@@ -28,16 +28,16 @@ from valkeyctl.dataplane.steps import MigrateSlots, MoveKeys
 
 BYTES_PER_S = 25_000_000
 """A conservative `MIGRATE` throughput. Hashes and sorted sets, the slowest types, reached 64 MB/s on two busy cores."""
-ALL = 1 << 30
+_ALL_KEYS = 1 << 30
 """A count for `CLUSTER GETKEYSINSLOT` that exceeds the size of any slot."""
-AT_ONCE = 10_000
+USAGE_BATCH_SIZE = 10_000
 """The number of `MEMORY USAGE` commands per pipeline."""
 SAMPLES = 10_000
 """The number of elements to sample when measuring a suspiciously large key again."""
 LIMITS: Command = ("CONFIG", "GET", "cluster-node-timeout", "proto-max-bulk-len")
 
 
-def refuse_large(session: Session, slots: Iterable[int]) -> None:
+def check_key_sizes(session: Session, slots: Iterable[int]) -> None:
     """Check that every key in `slots` can migrate within the node timeout and `proto-max-bulk-len`. Read-only.
 
     Skips the per-key check if the whole dataset is below the limit. Raises `errors.ErrorReply` for a key that is too
@@ -64,21 +64,21 @@ def refuse_large(session: Session, slots: Iterable[int]) -> None:
     )
 
 
-def _keys_larger_than(session: Session, slots: Sequence[int], most: int) -> Iterator[tuple[int, int]]:
-    """Yield the slot and the size in bytes of each key in `slots` that uses more than `most` bytes.
+def _keys_larger_than(session: Session, slots: Sequence[int], limit: int) -> Iterator[tuple[int, int]]:
+    """Yield the slot and the size in bytes of each key in `slots` that uses more than `limit` bytes.
 
     Uses large pipelines, because the latency to the server may be high.
     """
-    replies = session.ask([("CLUSTER", "GETKEYSINSLOT", slot, ALL) for slot in slots])
+    replies = session.ask([("CLUSTER", "GETKEYSINSLOT", slot, _ALL_KEYS) for slot in slots])
     slot_keys = [(s, key) for s, keys in zip(slots, replies, strict=True) if isinstance(keys, list) for key in keys]
-    for start in range(0, len(slot_keys), AT_ONCE):
-        batch = cast("list[tuple[int, bytes]]", slot_keys[start : start + AT_ONCE])
+    for start in range(0, len(slot_keys), USAGE_BATCH_SIZE):
+        batch = cast("list[tuple[int, bytes]]", slot_keys[start : start + USAGE_BATCH_SIZE])
         sizes = session.ask([("MEMORY", "USAGE", key) for _, key in batch])
         for (slot, key), size in zip(batch, sizes, strict=True):
-            if isinstance(size, int) and size > most:
+            if isinstance(size, int) and size > limit:
                 # By default MEMORY USAGE samples five elements, so one outlier can inflate the estimate.
                 sampled_size = session.ask([("MEMORY", "USAGE", key, "SAMPLES", SAMPLES)])[0]
-                if isinstance(sampled_size, int) and sampled_size > most:
+                if isinstance(sampled_size, int) and sampled_size > limit:
                     yield slot, sampled_size
 
 
@@ -100,40 +100,40 @@ Move = MigrateSlots | MoveKeys
 AnyMove = TypeVar("AnyMove", bound="MigrateSlots | MoveKeys")
 Failed = dict[Move, errors.ValkeyctlError]
 
-TURN_S = 1.0
+SEND_DURATION_S = 1.0
 """How long keys are sent before the cluster is observed again."""
 SEND_TIMEOUT_S = 60.0
 """The timeout of one `MIGRATE`, which must allow for a single large key."""
-PATIENCE_S = 2 * SEND_TIMEOUT_S
-SHORT_S, LONG_S = 0.05, 0.2
-"""Batches double if a `MIGRATE` pipeline blocks the server for less than `SHORT_S`, and halve above `LONG_S`."""
-FIRST_KEYS = 1
+SLOW_COMMAND_TIMEOUT_S = 2 * SEND_TIMEOUT_S
+FAST_BATCH_S, SLOW_BATCH_S = 0.05, 0.2
+"""Batches double if `MIGRATE` blocks the server for less than `FAST_BATCH_S`, and halve above `SLOW_BATCH_S`."""
+INITIAL_BATCH_SIZE = 1
 """The initial batch size. It is small because key sizes are unknown and a batch blocks the server until it is done."""
-SLOTS_ASKED = 64
+SLOTS_PER_QUERY = 64
 LANES = 8
 """The number of parallel connections per member for `CLUSTER SETSLOT`."""
 
 
-def carry_out_moves(links: ConnectionPool, moves: Sequence[Move], endpoints: Mapping[Member, Endpoint]) -> Failed:
+def apply_migrations(pool: ConnectionPool, moves: Sequence[Move], endpoints: Mapping[Member, Endpoint]) -> Failed:
     """Run the slot migrations on all members in parallel and return the failed ones with their errors."""
-    work = _Work(links.patient(PATIENCE_S), endpoints, links)
+    work = _MigrationPass(pool.patient(SLOW_COMMAND_TIMEOUT_S), endpoints, pool)
     work.copy_functions([move for move in moves if move.first])
     work.start([move for move in moves if isinstance(move, MigrateSlots)])
     by_keys = [move for move in moves if isinstance(move, MoveKeys)]
     if by_keys:
         work.open(by_keys)
         work.send(by_keys)
-        work.give_over(by_keys)
+        work.assign(by_keys)
     return work.failed
 
 
 @dataclass
-class _Work:
+class _MigrationPass:
     """The slot migrations of one pass. A migration that fails in one phase is skipped in the later phases."""
 
-    patient: ConnectionPool
+    slow_pool: ConnectionPool
     endpoints: Mapping[Member, Endpoint]
-    links: ConnectionPool
+    pool: ConnectionPool
     failed: Failed = field(default_factory=dict[Move, errors.ValkeyctlError])
     emptied: dict[MoveKeys, SlotSet] = field(default_factory=dict[MoveKeys, SlotSet])
 
@@ -146,10 +146,10 @@ class _Work:
         If the copy fails, all migrations to that target fail, because functions are not checked again once it owns
         slots.
         """
-        libraries = self._ask(self.links, {move.to: move for move in moves}, lambda _: [("FUNCTION", "LIST")])
+        libraries = self._execute(self.pool, {move.to: move for move in moves}, lambda _: [("FUNCTION", "LIST")])
         lacking = [move for move in moves if move.to in libraries and (move.untouched or libraries[move.to] == [[]])]
-        dumps = self._ask(
-            self.links,
+        dumps = self._execute(
+            self.pool,
             {move.member: move for move in lacking},
             lambda _: [("FUNCTION", "LIST"), ("FUNCTION", "DUMP")],
         )
@@ -165,8 +165,8 @@ class _Work:
                 and (dump[0] or (libraries[move.to] != [[]] and move.to not in uncertain_targets))
             ):
                 wanted.setdefault(move.to, (move, dump[1]))
-        restored = self._ask(
-            self.links,
+        restored = self._execute(
+            self.pool,
             {to: move for to, (move, _) in wanted.items()},
             lambda to: [("FUNCTION", "RESTORE", wanted[to][1], "FLUSH")],
         )
@@ -179,7 +179,7 @@ class _Work:
     def start(self, moves: Sequence[MigrateSlots]) -> None:
         """Start atomic migrations with `CLUSTER MIGRATESLOTS` on the sources."""
         self._each(
-            self.links,
+            self.pool,
             self._group_by(moves, lambda move: move.member),
             lambda move: [("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *move.slots.bounds, "NODE", move.to_id)],
         )
@@ -189,9 +189,9 @@ class _Work:
 
         A migration fails if a slot that is not open yet has an oversized key or already has keys on the target.
         """
-        self._refuse_large(moves)
+        self._check_key_sizes(moves)
         counts = self._each(
-            self.links,
+            self.pool,
             self._group_by(moves, lambda move: move.to),
             lambda move: [parse.count_keys(slot) for slot in move.slots - move.begun],
         )
@@ -214,29 +214,31 @@ class _Work:
             lambda move: ("MIGRATING", move.to_id),
         )
 
-    def _refuse_large(self, moves: Sequence[MoveKeys]) -> None:
+    def _check_key_sizes(self, moves: Sequence[MoveKeys]) -> None:
         by_source = self._group_by([move for move in moves if move.slots != move.begun], lambda move: move.member)
 
-        def talk(session: Session) -> Failed:
+        def query(session: Session) -> Failed:
             failed: Failed = {}
             for move in by_source[session.endpoint.member]:
                 try:
-                    refuse_large(session, move.slots - move.begun)
+                    check_key_sizes(session, move.slots - move.begun)
                 except errors.ErrorReply as error:
                     failed[move] = error
             return failed
 
-        for member, result in self.patient.each({member: self.endpoints[member] for member in by_source}, talk).items():
+        for member, result in self.slow_pool.each(
+            {member: self.endpoints[member] for member in by_source}, query
+        ).items():
             is_error = isinstance(result, errors.ValkeyctlError)
             self.failed.update(dict.fromkeys(by_source[member], result) if is_error else result)
 
     def send(self, moves: Sequence[MoveKeys]) -> None:
-        """Run `MIGRATE` on every source for about `TURN_S` seconds, and record the slots that become empty."""
-        credentials = self.patient.credentials
+        """Run `MIGRATE` on every source for about `SEND_DURATION_S` seconds, and record the slots that become empty."""
+        credentials = self.slow_pool.credentials
         by_source = self._group_by(moves, lambda move: move.member)
 
-        def talk(session: Session) -> Mapping[MoveKeys, SlotSet | errors.ValkeyctlError]:
-            until = time.monotonic() + TURN_S / len(by_source[session.endpoint.member])
+        def query(session: Session) -> Mapping[MoveKeys, SlotSet | errors.ValkeyctlError]:
+            until = time.monotonic() + SEND_DURATION_S / len(by_source[session.endpoint.member])
             emptied: dict[MoveKeys, SlotSet | errors.ValkeyctlError] = {}
             for move in by_source[session.endpoint.member]:
                 to = self.endpoints[move.to]
@@ -250,11 +252,11 @@ class _Work:
                     emptied[move] = _Sender(session, head, move.pipeline).send(move.slots, until)
                 except errors.ErrorReply as error:
                     emptied[move] = error
-                until += TURN_S / len(by_source[session.endpoint.member])
+                until += SEND_DURATION_S / len(by_source[session.endpoint.member])
             return emptied
 
         endpoints = {member: self.endpoints[member] for member in by_source}
-        for member, result in self.patient.each(endpoints, talk).items():
+        for member, result in self.slow_pool.each(endpoints, query).items():
             for move in by_source[member]:
                 outcome = result if isinstance(result, errors.ValkeyctlError) else result[move]
                 if isinstance(outcome, errors.ValkeyctlError):
@@ -262,7 +264,7 @@ class _Work:
                 else:
                     self.emptied[move] = outcome
 
-    def give_over(self, moves: Sequence[MoveKeys]) -> None:
+    def assign(self, moves: Sequence[MoveKeys]) -> None:
         """Assign the emptied slots to the target with `CLUSTER SETSLOT NODE`, on the target first."""
         emptied = [move for move in moves if self.emptied.get(move)]
         for by_member in (
@@ -279,7 +281,7 @@ class _Work:
         self,
         by_member: Mapping[Member, Sequence[MoveKeys]],
         slots: Callable[[MoveKeys], SlotSet],
-        words: Callable[[MoveKeys], Command],
+        arguments: Callable[[MoveKeys], Command],
     ) -> None:
         """Run `CLUSTER SETSLOT` over `LANES` connections per member.
 
@@ -288,12 +290,14 @@ class _Work:
 
         def one(lane: int) -> None:
             self._each(
-                self.links.patient(PATIENCE_S, lane),
+                self.pool.patient(SLOW_COMMAND_TIMEOUT_S, lane),
                 by_member,
-                lambda move: [("CLUSTER", "SETSLOT", slot, *words(move)) for slot in list(slots(move))[lane::LANES]],
+                lambda move: [
+                    ("CLUSTER", "SETSLOT", slot, *arguments(move)) for slot in list(slots(move))[lane::LANES]
+                ],
             )
 
-        fan_out(range(LANES), one, max_parallel=LANES, timeout_s=PATIENCE_S, late=lambda _: None)
+        fan_out(range(LANES), one, max_parallel=LANES, timeout_s=SLOW_COMMAND_TIMEOUT_S, late=lambda _: None)
 
     def _group_by(self, moves: Iterable[AnyMove], member: Callable[[AnyMove], Member]) -> dict[Member, list[AnyMove]]:
         """Group the migrations that have not failed by the member that `member` selects."""
@@ -305,19 +309,19 @@ class _Work:
 
     def _each(
         self,
-        links: ConnectionPool,
+        pool: ConnectionPool,
         by_member: Mapping[Member, Sequence[AnyMove]],
         commands: Callable[[AnyMove], Sequence[Command]],
     ) -> dict[AnyMove, list[Reply]]:
         """Send each migration's commands, in one pipeline per member. Record failures and return the other replies."""
 
-        def talk(session: Session) -> dict[AnyMove, list[Reply]]:
+        def query(session: Session) -> dict[AnyMove, list[Reply]]:
             batches = [(move, list(commands(move))) for move in by_member[session.endpoint.member]]
             replies = iter(session.ask([command for _, batch in batches for command in batch]))
             return {move: [next(replies) for _ in batch] for move, batch in batches}
 
         done: dict[AnyMove, list[Reply]] = {}
-        for member, result in links.each({member: self.endpoints[member] for member in by_member}, talk).items():
+        for member, result in pool.each({member: self.endpoints[member] for member in by_member}, query).items():
             for move in by_member[member]:
                 replies: list[Reply] = [result] if isinstance(result, errors.ValkeyctlError) else result[move]
                 error = next((reply for reply in replies if isinstance(reply, errors.ValkeyctlError)), None)
@@ -327,27 +331,27 @@ class _Work:
                     done[move] = replies
         return done
 
-    def _ask(
+    def _execute(
         self,
-        links: ConnectionPool,
+        pool: ConnectionPool,
         members: Mapping[Member, Move],
         commands: Callable[[Member], Sequence[Command]],
     ) -> dict[Member, list[Reply]]:
         """Send commands to each member for one migration. Record failures and return the other replies by member."""
         by_member = {member: [move] for member, move in members.items() if move not in self.failed}
         member_of = {move: member for member, move in members.items()}
-        results = self._each(links, by_member, lambda move: commands(member_of[move]))
+        results = self._each(pool, by_member, lambda move: commands(member_of[move]))
         return {member_of[move]: replies for move, replies in results.items()}
 
 
 class _Sender:
     """A sender of `MIGRATE` commands for one source and target, which adapts the batch size to the time taken."""
 
-    def __init__(self, session: Session, head: Command, most: int) -> None:
+    def __init__(self, session: Session, head: Command, limit: int) -> None:
         self._session = session
         self._command_prefix = head
-        self._max_keys = most
-        self._batch_size = min(FIRST_KEYS, most)
+        self._max_keys = limit
+        self._batch_size = min(INITIAL_BATCH_SIZE, limit)
         self._round_trip_s = float("inf")
 
     def send(self, slots: SlotSet, until: float) -> SlotSet:
@@ -358,7 +362,7 @@ class _Sender:
         empty: list[int] = []
         left = deque(slots)
         while left:
-            chunk = [left.popleft() for _ in range(min(SLOTS_ASKED, len(left)))]
+            chunk = [left.popleft() for _ in range(min(SLOTS_PER_QUERY, len(left)))]
             empty += self._send_some(chunk, until)
             if time.monotonic() >= until:
                 break
@@ -367,7 +371,7 @@ class _Sender:
     def _send_some(self, slots: Sequence[int], until: float) -> list[int]:
         pending = list(slots)
         while pending:
-            key_lists = self._ask([("CLUSTER", "GETKEYSINSLOT", slot, self._max_keys) for slot in pending])
+            key_lists = self._execute([("CLUSTER", "GETKEYSINSLOT", slot, self._max_keys) for slot in pending])
             batches = deque(
                 batch
                 for keys in cast("list[list[bytes]]", key_lists)
@@ -377,7 +381,7 @@ class _Sender:
                 return list(slots)
             self._send_batches(batches, until)
             if time.monotonic() >= until:
-                counts = self._ask([parse.count_keys(slot) for slot in slots])
+                counts = self._execute([parse.count_keys(slot) for slot in slots])
                 return [slot for slot, count in zip(slots, counts, strict=True) if count == 0]
             pending = [slot for slot, keys in zip(pending, key_lists, strict=True) if keys]
         return list(slots)
@@ -389,18 +393,18 @@ class _Sender:
             while batches and sum(map(len, pipeline)) + len(batches[0]) <= self._batch_size:
                 pipeline.append(batches.popleft())
             start = time.monotonic()
-            self._ask([(*self._command_prefix, "KEYS", *batch) for batch in pipeline])
+            self._execute([(*self._command_prefix, "KEYS", *batch) for batch in pipeline])
             took_s = time.monotonic() - start
             # Network latency does not block the server.
             busy_s = took_s - self._round_trip_s
-            if busy_s > LONG_S:
+            if busy_s > SLOW_BATCH_S:
                 self._batch_size = max(1, self._batch_size // 2)
-            elif busy_s < SHORT_S:
+            elif busy_s < FAST_BATCH_S:
                 self._batch_size = min(self._max_keys, self._batch_size * 2)
             if time.monotonic() >= until:
                 return
 
-    def _ask(self, commands: Sequence[Command]) -> list[Reply]:
+    def _execute(self, commands: Sequence[Command]) -> list[Reply]:
         start = time.monotonic()
         replies = self._session.ask(commands)
         # The fastest pipeline approximates the network latency; the first one migrates no keys.
@@ -417,22 +421,22 @@ class _Sender:
 # A server counts keys per slot but reports memory only in total, so the estimate uses its average key size.
 
 
-def giving(k: ClusterState) -> Mapping[Member, SlotSet]:
+def giving(state: ClusterState) -> Mapping[Member, SlotSet]:
     """Return the slots that each reachable primary must still migrate to other shards."""
-    outgoing = {member: owned - k.target[member.shard] for member, owned in k.owned.items()}
+    outgoing = {member: owned - state.target[member.shard] for member, owned in state.owned.items()}
     return {member: slots for member, slots in outgoing.items() if slots}
 
 
-def weigh(links: ConnectionPool, given: Mapping[Member, SlotSet], endpoints: Mapping[Member, Endpoint]) -> Weight:
-    """Measure the slots in `given`, with one pipeline per member, in parallel. Read-only.
+def weigh(pool: ConnectionPool, outgoing: Mapping[Member, SlotSet], endpoints: Mapping[Member, Endpoint]) -> Weight:
+    """Measure the slots in `outgoing`, with one pipeline per member, in parallel. Read-only.
 
     Does not raise: the slots of a member that times out or rejects the commands are reported as unknown.
     """
     keys: dict[int, int] = {}
     sizes: dict[int, float] = {}
 
-    def talk(session: Session) -> tuple[list[int], float]:
-        slots = list(given[session.endpoint.member])
+    def query(session: Session) -> tuple[list[int], float]:
+        slots = list(outgoing[session.endpoint.member])
         result, *counts = session.ask([parse.DATASET, *(parse.count_keys(slot) for slot in slots)])
         for reply in (result, *counts):
             if isinstance(reply, errors.ValkeyctlError):
@@ -442,11 +446,11 @@ def weigh(links: ConnectionPool, given: Mapping[Member, SlotSet], endpoints: Map
         except (ValueError, LookupError) as e:
             raise errors.NotUnderstood("cannot parse the key counts", where=where(session.endpoint)) from e
 
-    sources = {member: endpoints[member] for member in given if member in endpoints}
-    for member, result in links.each(sources, talk).items():
+    sources = {member: endpoints[member] for member in outgoing if member in endpoints}
+    for member, result in pool.each(sources, query).items():
         if isinstance(result, errors.ValkeyctlError):
             continue
         counts, per_key = result
-        keys.update(zip(given[member], counts, strict=True))
-        sizes.update((slot, count * per_key) for slot, count in zip(given[member], counts, strict=True))
-    return Weight(keys, sizes, union(given.values()) - SlotSet.of(sizes))
+        keys.update(zip(outgoing[member], counts, strict=True))
+        sizes.update((slot, count * per_key) for slot, count in zip(outgoing[member], counts, strict=True))
+    return Weight(keys, sizes, union(outgoing.values()) - SlotSet.of(sizes))

@@ -38,41 +38,41 @@ def observe(
     """
 
     def once() -> View:
-        with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=max_parallel) as links:
-            return observe_over(links, spec, endpoints)
+        with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=max_parallel) as pool:
+            return observe_over(pool, spec, endpoints)
 
     return patiently(once)
 
 
-def observe_over(links: ConnectionPool, spec: Spec, endpoints: Mapping[Member, Endpoint]) -> View:
+def observe_over(pool: ConnectionPool, spec: Spec, endpoints: Mapping[Member, Endpoint]) -> View:
     """Observe like `observe`, but over an existing connection pool and without the retry."""
-    declared = {member: endpoints[member] for member in spec.everybody if member in endpoints}
+    wanted = {member: endpoints[member] for member in spec.everybody if member in endpoints}
 
-    def talk(session: Session) -> Outcome:
-        return _ask(session, with_timeout=spec.node_timeout_ms is not None)
+    def query(session: Session) -> Outcome:
+        return _query_node(session, with_timeout=spec.node_timeout_ms is not None)
 
-    results = links.each(declared, talk)
-    view = View({member: outcome_of(member, declared, results) for member in spec.everybody})
-    return _with_open_slot_keys(links, view)
+    results = pool.each(wanted, query)
+    view = View({member: outcome_of(member, wanted, results) for member in spec.everybody})
+    return _with_open_slot_keys(pool, view)
 
 
-def _ask(session: Session, *, with_timeout: bool) -> Outcome:
+def _query_node(session: Session, *, with_timeout: bool) -> Outcome:
     commands = [*parse.WHOLE_OBSERVATION, *((parse.NODE_TIMEOUT,) if with_timeout else ())]
     # Query the migrations before the slots, so that the slots reflect every migration reported as finished. In the
     # other order, a migration that finished in between would show its slots on the source with no job running.
-    supports_jobs = session.moves_atomically
+    supports_jobs = session.supports_atomic_migration
     jobs_reply, *replies = session.ask([parse.JOBS, *commands]) if supports_jobs else [None, *session.ask(commands)]
     for reply in (jobs_reply, *replies):
         if isinstance(reply, errors.ValkeyctlError):
             raise reply
     texts = [reply for reply in replies[: len(parse.OBSERVATION)] if isinstance(reply, bytes)]
-    _refuse_another(session.endpoint, parse.own_host(texts[0]) if texts else "")
+    _check_identity(session.endpoint, parse.own_host(texts[0]) if texts else "")
     try:
         node = parse.node_view(session.endpoint, texts, replies[len(parse.OBSERVATION)] if with_timeout else None)
-        session.moves_atomically = node.moves_atomically
-        if node.moves_atomically and not supports_jobs:
+        session.supports_atomic_migration = node.supports_atomic_migration
+        if node.supports_atomic_migration and not supports_jobs:
             # The server supports GETSLOTMIGRATIONS, so repeat the queries in the order above.
-            return _ask(session, with_timeout=with_timeout)
+            return _query_node(session, with_timeout=with_timeout)
         node = replace(node, disk_trouble=disk_trouble_of(session, node.disk_trouble))
         return replace(node, jobs=parse.jobs(jobs_reply)) if supports_jobs else node
     except parse.StillLoading as e:
@@ -83,7 +83,7 @@ def _ask(session: Session, *, with_timeout: bool) -> Outcome:
         ) from e
 
 
-def _refuse_another(endpoint: Endpoint, host: str) -> None:
+def _check_identity(endpoint: Endpoint, host: str) -> None:
     """Raise `errors.ConnectFailed` if another member of the instance responds at this endpoint.
 
     Pods can swap IPs when their Kubernetes node restarts. Commands would then reach the wrong server.
@@ -93,17 +93,17 @@ def _refuse_another(endpoint: Endpoint, host: str) -> None:
         raise errors.ConnectFailed(f"this address now belongs to {other}", where=where(endpoint))
 
 
-def _with_open_slot_keys(links: ConnectionPool, view: View) -> View:
+def _with_open_slot_keys(pool: ConnectionPool, view: View) -> View:
     """Add each node's key counts for the slots that are open on any node. Costs a round trip if there are any."""
     slots = sorted({slot for node in view.nodes.values() for slot in (*node.migrating, *node.importing)})
     if not slots:
         return view
     commands = [parse.count_keys(slot) for slot in slots]
 
-    def talk(session: Session) -> list[Reply]:
+    def query(session: Session) -> list[Reply]:
         return session.ask(commands)
 
-    results = links.each({member: node.endpoint for member, node in view.nodes.items()}, talk)
+    results = pool.each({member: node.endpoint for member, node in view.nodes.items()}, query)
     outcomes: dict[Member, Outcome] = dict(view.outcomes)
     for member, node in view.nodes.items():
         counts = results[member]

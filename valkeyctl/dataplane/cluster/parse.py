@@ -31,9 +31,9 @@ if TYPE_CHECKING:
     from valkeyctl.dataplane.client import Command
 
 
-WHO: Command = ("CLUSTER", "NODES")
+CLUSTER_NODES: Command = ("CLUSTER", "NODES")
 OBSERVATION: tuple[Command, ...] = (
-    WHO,
+    CLUSTER_NODES,
     ("CLUSTER", "INFO"),
     ("INFO", "server", "replication", "persistence", "keyspace"),
 )
@@ -121,7 +121,7 @@ def jobs(reply: object) -> tuple[Job, ...]:
         result.append(
             Job(
                 name=fields["name"],
-                gives=is_source,
+                is_source=is_source,
                 other_id=other,
                 slots=union(_span(part) for part in fields["slot_ranges"].split()),
                 state=_FINAL_JOB_STATES.get(fields["state"].lower(), JobState.RUNNING),
@@ -139,24 +139,24 @@ def numbers(replies: Sequence[object]) -> list[int]:
     return result
 
 
-def bytes_per_key(told: object) -> float:
+def bytes_per_key(reply: object) -> float:
     """Return the average size of a key and its value from the reply to `DATASET`, or 0 if there are no keys.
 
     Raises ValueError or LookupError for a malformed reply.
     """
-    info = parse_info(told)
+    info = parse_info(reply)
     dataset, keys = int(info["used_memory_dataset"]), key_count(info)
     return max(0, dataset - EMPTY_DATASET_BYTES) / keys if keys else 0.0
 
 
-def dataset_bytes(told: bytes) -> int:
+def dataset_bytes(reply: bytes) -> int:
     """Return `used_memory_dataset` from the reply to `DATASET`."""
-    return int(parse_info(told)["used_memory_dataset"])
+    return int(parse_info(reply)["used_memory_dataset"])
 
 
-def is_replica(told: bytes) -> bool:
+def is_replica(reply: bytes) -> bool:
     """Return whether the server is a replica according to its `CLUSTER NODES` reply."""
-    return _nodes(told.decode()).myself.role is Role.REPLICA
+    return _nodes(reply.decode()).myself.role is Role.REPLICA
 
 
 def is_primary(info: bytes) -> bool:
@@ -164,11 +164,11 @@ def is_primary(info: bytes) -> bool:
     return parse_info(info)["role"] != "slave"
 
 
-def is_empty_primary(who: object, databases: object) -> bool:
+def is_empty_primary(nodes_reply: object, databases: object) -> bool:
     """Return whether the replies to `CLUSTER NODES` and `INFO keyspace` show a primary without slots or keys."""
-    if not (isinstance(who, bytes) and isinstance(databases, bytes)):
+    if not (isinstance(nodes_reply, bytes) and isinstance(databases, bytes)):
         return False
-    myself = _nodes(who.decode()).myself
+    myself = _nodes(nodes_reply.decode()).myself
     return myself.role is Role.PRIMARY and not myself.slots and not keys_by_database(parse_info(databases))
 
 
@@ -239,8 +239,8 @@ _TLS_PORT = "tls-port="
 # Most entries are identical across nodes and observations, so they are cached. The cache is bounded because entries
 # change constantly during a migration: each takes about 3 KB, and an agent has 96 MiB in total.
 @lru_cache(maxsize=1 << 12)
-def _peer(told: tuple[str, str, str, str, str, str, str]) -> Peer:
-    node_id, address, flags, primary, epoch, link, slots = told
+def _peer(reply: tuple[str, str, str, str, str, str, str]) -> Peer:
+    node_id, address, flags, primary, epoch, link, slots = reply
     if len(node_id) != 40:
         raise ValueError("a node ID must have 40 characters")
     socket_address, *names = address.split(",")

@@ -12,9 +12,9 @@ from valkeyctl.dataplane.cluster.shards import decide_shards, owns_nothing
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import NoAnswer, ValkeyctlError
 from valkeyctl.dataplane.info import (
-    kept_trouble,
-    log_trouble,
+    aof_problem,
     parse_info,
+    persistence_problem,
 )
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
 from valkeyctl.dataplane.plan import Done, Gathered, Round
@@ -26,12 +26,12 @@ from valkeyctl.dataplane.view import NodeView, View
 # Commands that pause writes, so that no data changes between observing the servers and stopping them.
 
 Endpoints = Mapping[Member, Endpoint]
-Answer = TypeVar("Answer")
+ResultT = TypeVar("ResultT")
 
-TRIES = 4
+MAX_ATTEMPTS = 4
 """The number of attempts, of `TIMEOUT_S` each, before a server that does not reply counts as failed."""
 
-COMMANDS_NEEDED_TO_HOLD: tuple[str, ...] = ("client|pause", "client|unpause", "config|set", "info")
+PAUSE_COMMANDS: tuple[str, ...] = ("client|pause", "client|unpause", "config|set", "info")
 """The commands that the user's ACL must allow for this module."""
 
 
@@ -39,7 +39,7 @@ def tell_settings(dialer: Dialer, endpoints: Endpoints, settings: Mapping[str, s
     """Apply `settings` to all servers with `CONFIG SET`. Return the errors by member. Idempotent."""
     if not settings:
         return {}
-    return _tell(dialer, endpoints, [("CONFIG", "SET", *(word for pair in settings.items() for word in pair))])
+    return _execute(dialer, endpoints, [("CONFIG", "SET", *(word for pair in settings.items() for word in pair))])
 
 
 def hold_writes(dialer: Dialer, primaries: Endpoints, *, for_s: float) -> Mapping[Member, ValkeyctlError]:
@@ -49,59 +49,59 @@ def hold_writes(dialer: Dialer, primaries: Endpoints, *, for_s: float) -> Mappin
     server stops first. Calling this again restarts the timer. Do not call it on a replica that is behind, because it
     would also pause the writes from its primary (seen on 8.1 and 9.1).
     """
-    return _tell(dialer, primaries, [("CLIENT", "PAUSE", round(for_s * 1000), "WRITE")])
+    return _execute(dialer, primaries, [("CLIENT", "PAUSE", round(for_s * 1000), "WRITE")])
 
 
 def release_writes(dialer: Dialer, endpoints: Endpoints) -> Mapping[Member, ValkeyctlError]:
     """Run `CLIENT UNPAUSE` on the servers. Return the errors by member. Idempotent."""
-    return _tell(dialer, endpoints, [("CLIENT", "UNPAUSE")])
+    return _execute(dialer, endpoints, [("CLIENT", "UNPAUSE")])
 
 
 def disk_troubles(dialer: Dialer, endpoints: Endpoints) -> Mapping[Member, str]:
     """Return the problem of each server that failed to write its AOF (or RDB, without AOF) or could not be queried."""
-    return _persistence_problems(dialer, endpoints, kept_trouble)
+    return _persistence_problems(dialer, endpoints, persistence_problem)
 
 
 def log_troubles(dialer: Dialer, endpoints: Endpoints) -> Mapping[Member, str]:
     """Return the problem of each server whose AOF is not complete yet or that could not be queried."""
-    return _persistence_problems(dialer, endpoints, log_trouble)
+    return _persistence_problems(dialer, endpoints, aof_problem)
 
 
 def _persistence_problems(
-    dialer: Dialer, endpoints: Endpoints, trouble_of: Callable[[Mapping[str, str]], str]
+    dialer: Dialer, endpoints: Endpoints, problem_of: Callable[[Mapping[str, str]], str]
 ) -> Mapping[Member, str]:
-    def ask(talk: Session) -> str:
-        reply = talk.ask([("INFO", "persistence")])[0]
+    def query(session: Session) -> str:
+        reply = session.ask([("INFO", "persistence")])[0]
         if isinstance(reply, ValkeyctlError):
             raise reply
-        return trouble_of(parse_info(reply) if isinstance(reply, bytes) else {})
+        return problem_of(parse_info(reply) if isinstance(reply, bytes) else {})
 
-    results = _each_with_retry(dialer, endpoints, ask)
+    results = _each_with_retry(dialer, endpoints, query)
     messages = {member: str(answer) for member, answer in results.items()}
-    return {member: trouble for member, trouble in messages.items() if trouble}
+    return {member: problem for member, problem in messages.items() if problem}
 
 
-def _tell(dialer: Dialer, endpoints: Endpoints, commands: list[Command]) -> Mapping[Member, ValkeyctlError]:
-    def tell(talk: Session) -> None:
-        for reply in talk.ask(commands):
+def _execute(dialer: Dialer, endpoints: Endpoints, commands: list[Command]) -> Mapping[Member, ValkeyctlError]:
+    def execute(session: Session) -> None:
+        for reply in session.ask(commands):
             if isinstance(reply, ValkeyctlError):
                 raise reply
 
-    results = _each_with_retry(dialer, endpoints, tell)
+    results = _each_with_retry(dialer, endpoints, execute)
     return {member: error for member, error in results.items() if isinstance(error, ValkeyctlError)}
 
 
 def _each_with_retry(
-    dialer: Dialer, endpoints: Endpoints, talk: Callable[[Session], Answer]
-) -> Mapping[Member, Answer | ValkeyctlError]:
-    """Call `talk` for all members and retry timeouts, which a busy machine can cause. `talk` must be idempotent."""
-    with ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as links:
-        results = dict(links.each(endpoints, talk))
-        for _ in range(TRIES - 1):
+    dialer: Dialer, endpoints: Endpoints, query: Callable[[Session], ResultT]
+) -> Mapping[Member, ResultT | ValkeyctlError]:
+    """Call `query` for all members and retry timeouts, which a busy machine can cause. `query` must be idempotent."""
+    with ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
+        results = dict(pool.each(endpoints, query))
+        for _ in range(MAX_ATTEMPTS - 1):
             timed_out = {
                 member: endpoints[member] for member, result in results.items() if isinstance(result, NoAnswer)
             }
-            results |= links.each(timed_out, talk)
+            results |= pool.each(timed_out, query)
         return results
 
 
@@ -136,8 +136,8 @@ def serving_primaries(spec: Spec, view: View) -> tuple[Member, ...]:
 
 def silent_shards(spec: Spec, view: View) -> frozenset[int]:
     """Return the shards that own or may own slots and do not have exactly one reachable slot owner."""
-    k = ClusterState(spec, view)
-    return frozenset(s.index for s in decide_shards(k) if owner_of(k, s) is None and not owns_nothing(k, s))
+    state = ClusterState(spec, view)
+    return frozenset(s.index for s in decide_shards(state) if owner_of(state, s) is None and not owns_nothing(state, s))
 
 
 def in_sync_with_primary(spec: Spec, view: View) -> frozenset[Member]:
@@ -151,8 +151,8 @@ def in_sync_with_primary(spec: Spec, view: View) -> frozenset[Member]:
 
 
 def _owners(spec: Spec, view: View) -> dict[int, NodeView]:
-    k = ClusterState(spec, view)
-    owners = {shard.index: owner_of(k, shard) for shard in decide_shards(k)}
+    state = ClusterState(spec, view)
+    owners = {shard.index: owner_of(state, shard) for shard in decide_shards(state)}
     return {index: owner for index, owner in owners.items() if owner is not None}
 
 

@@ -5,14 +5,19 @@ from __future__ import annotations
 from typing import TypeAlias
 
 from valkeyctl.dataplane.cluster.membership import (
-    forget_the_gone,
-    introduce_members,
-    keep_to_ours,
-    release_members,
-    remind_of_slots,
+    announce_slots,
+    forget_gone_nodes,
+    meet_members,
+    remove_drained_members,
+    separate_from_foreign,
 )
 from valkeyctl.dataplane.cluster.open_slots import close_open_slots
-from valkeyctl.dataplane.cluster.rebalance import assign_slots, move_slots, settle_claims, start_anew
+from valkeyctl.dataplane.cluster.rebalance import (
+    assign_slots,
+    migrate_slots,
+    reset_banned_nodes,
+    resolve_slot_conflicts,
+)
 from valkeyctl.dataplane.cluster.replicas import attach_replicas, hand_over
 from valkeyctl.dataplane.cluster.shards import decide_shards
 from valkeyctl.dataplane.cluster.state import ClusterState
@@ -26,35 +31,35 @@ from valkeyctl.dataplane.view import Absent, Role, View, Why
 # ----------------------------------------------------------------------------------------------------------------------
 # Rules that only wait: all members must respond, serve, and keep knowing each other.
 
-KNOWN_FOR_GOOD = "all nodes keep it in CLUSTER NODES, which takes up to a minute after a CLUSTER FORGET"
+WAIT_FOR_BAN_EXPIRY = "all nodes keep it in CLUSTER NODES, which takes up to a minute after a CLUSTER FORGET"
 NEEDS_A_PERSON = frozenset({Why.AUTH_FAILED, Why.RIGHT_MISSING})
 
 
-def await_members(k: ClusterState, found: Gathered[Action]) -> None:
+def await_members(state: ClusterState, builder: Gathered[Action]) -> None:
     """Wait for missing members and Pods that are being replaced. AUTH and ACL failures block the plan instead."""
-    for member, outcome in k.awaited.items():
+    for member, outcome in state.awaited.items():
         if isinstance(outcome, Absent):
-            found.wait(member, "its Pod is running", WaitReason.POD_MISSING)
+            builder.wait(member, "its Pod is running", WaitReason.POD_MISSING)
         elif outcome.why in NEEDS_A_PERSON:
-            found.refuse(outcome.detail, "", member)
+            builder.refuse(outcome.detail, "", member)
         else:
-            found.wait(member, f"it responds ({outcome.detail})")
-    for node in k.nodes.values():
+            builder.wait(member, f"it responds ({outcome.detail})")
+    for node in state.nodes.values():
         if node.endpoint.leaving:
-            found.wait(node.member, IS_REPLACED)
+            builder.wait(node.member, IS_REPLACED)
 
 
-def await_service(k: ClusterState, found: Gathered[Action]) -> None:
+def await_service(state: ClusterState, builder: Gathered[Action]) -> None:
     """Wait until every shard owns its slots, and every node reports `cluster_state:ok` and stays known to its peers."""
-    for shard, wanted in enumerate(k.target):
-        missing = wanted - union(slots for member, slots in k.owned.items() if member.shard == shard)
+    for shard, wanted in enumerate(state.target):
+        missing = wanted - union(slots for member, slots in state.owned.items() if member.shard == shard)
         if missing:
-            found.symptom(Member(shard, 0), f"shard {shard} owns slots {missing}")
-    for node in k.nodes.values():
+            builder.symptom(Member(shard, 0), f"shard {shard} owns slots {missing}")
+    for node in state.nodes.values():
         if not node.state_ok:
-            found.symptom(node.member, "it reports cluster_state:ok")
-        if node.lacked:
-            found.symptom(node.member, KNOWN_FOR_GOOD)
+            builder.symptom(node.member, "it reports cluster_state:ok")
+        if node.recently_unknown:
+            builder.symptom(node.member, WAIT_FOR_BAN_EXPIRY)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -69,20 +74,20 @@ SHORT_MS = 500
 """The server's minimum wait, regardless of the node timeout."""
 
 
-def end_the_wait(k: ClusterState, found: Gathered[Action], *, settled: bool) -> None:
+def adjust_node_timeout(state: ClusterState, builder: Gathered[Action], *, settled: bool) -> None:
     """Shorten the node timeout of primaries that are only waiting to serve, and restore it on all other nodes.
 
     `settled` means that every shard has a primary and all nodes agree on the slots. The timeout is shortened only then,
     and only if nothing else is pending: during handshakes, a short timeout makes nodes mark each other as failed.
     """
-    declared = k.spec.node_timeout_ms
-    if declared is None or declared <= SHORT_MS:
+    desired_ms = state.spec.node_timeout_ms
+    if desired_ms is None or desired_ms <= SHORT_MS:
         return
-    quiet = settled and not found.actions and not found.waits and not found.problems
-    for node in k.nodes.values():
-        wanted = SHORT_MS if quiet and node.role is Role.PRIMARY and not node.state_ok else declared
+    quiet = settled and not builder.actions and not builder.waits and not builder.problems
+    for node in state.nodes.values():
+        wanted = SHORT_MS if quiet and node.role is Role.PRIMARY and not node.state_ok else desired_ms
         if node.node_timeout_ms != wanted:
-            found.do(SetNodeTimeout(node.member, wanted))
+            builder.do(SetNodeTimeout(node.member, wanted))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -97,31 +102,31 @@ def plan(spec: Spec, view: View) -> Plan:
     The plan has only the steps that are safe given this observation; the caller applies them, observes and plans again.
     A problem in one shard does not stop work on the others. The result is `Blocked` only if no action or wait is left.
     """
-    k = ClusterState(spec, view)
+    state = ClusterState(spec, view)
     builder = Gathered[Action]()
-    if not keep_to_ours(k, builder):
+    if not separate_from_foreign(state, builder):
         return _early_plan(builder)
-    shards = decide_shards(k)
-    await_members(k, builder)
-    settle_claims(k, shards, builder)
-    apart = start_anew(k, shards, builder)
-    assign_slots(k, shards, builder, apart=apart)
-    introduce_members(k, shards, builder, apart=apart)
-    attach_replicas(k, shards, builder)
-    forget_the_gone(k, shards, builder)
-    close_open_slots(k, shards, builder)
-    move_slots(k, shards, builder)
-    release_members(k, shards, builder)
-    agreed = remind_of_slots(k, shards, builder)
-    await_service(k, builder)
-    end_the_wait(k, builder, settled=agreed and all(shard.primary is not None for shard in shards))
-    hand_over(k, shards, builder)
+    shards = decide_shards(state)
+    await_members(state, builder)
+    resolve_slot_conflicts(state, shards, builder)
+    being_reset = reset_banned_nodes(state, shards, builder)
+    assign_slots(state, shards, builder, excluded=being_reset)
+    meet_members(state, shards, builder, excluded=being_reset)
+    attach_replicas(state, shards, builder)
+    forget_gone_nodes(state, shards, builder)
+    close_open_slots(state, shards, builder)
+    migrate_slots(state, shards, builder)
+    remove_drained_members(state, shards, builder)
+    agreed = announce_slots(state, shards, builder)
+    await_service(state, builder)
+    adjust_node_timeout(state, builder, settled=agreed and all(shard.primary is not None for shard in shards))
+    hand_over(state, shards, builder)
     return builder.plan()
 
 
-def _early_plan(found: Gathered[Action]) -> Plan:
+def _early_plan(builder: Gathered[Action]) -> Plan:
     """Return the plan when the remaining rules may not run. Here, waits do not delay `Blocked`."""
-    blocked = together(found.problems) if found.problems else None
-    if blocked and not found.actions:
+    blocked = together(builder.problems) if builder.problems else None
+    if blocked and not builder.actions:
         return blocked
-    return Round(tuple(found.actions), tuple(found.waits), blocked)
+    return Round(tuple(builder.actions), tuple(builder.waits), blocked)

@@ -6,9 +6,9 @@ from collections.abc import Container, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.cluster.membership import knows
-from valkeyctl.dataplane.cluster.open_slots import Roles, knows_its_slots, on_the_way, one_database_only
-from valkeyctl.dataplane.cluster.replicas import all_is_heard, in_sync
-from valkeyctl.dataplane.cluster.shards import CONSENT, Shard, way_back
+from valkeyctl.dataplane.cluster.open_slots import Roles, knows_its_slots, other_databases_problem, slots_in_transit
+from valkeyctl.dataplane.cluster.replicas import gossip_allows_migration, in_sync
+from valkeyctl.dataplane.cluster.shards import CONSENT, Shard, recovery_hint
 from valkeyctl.dataplane.cluster.state import PATIENCE_S, ClusterState
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.info import line_of
@@ -32,120 +32,124 @@ from valkeyctl.dataplane.view import NodeView
 # Slot ownership: resolve conflicting claims and assign unowned slots. These rules move no keys.
 
 
-def settle_claims(k: ClusterState, shards: Sequence[Shard], found: Gathered[Action]) -> None:
+def resolve_slot_conflicts(state: ClusterState, shards: Sequence[Shard], builder: Gathered[Action]) -> None:
     """Resolve conflicting claims by dropping that of a node without keys. Block if both sides hold keys."""
-    for one, other, slots in k.disputes:
-        if one.keys and other.keys:
-            found.refuse(
-                f"{one.member} and {other.member} are not connected, both claim slots {slots}, and both hold keys",
+    for first, other, slots in state.conflicts:
+        if first.keys and other.keys:
+            builder.refuse(
+                f"{first.member} and {other.member} are not connected, both claim slots {slots}, and both hold keys",
                 "Inspect both nodes, and run FLUSHALL on the one whose keys you do not need.",
-                one.member,
+                first.member,
                 other.member,
             )
         else:
-            loser = min(one, other, key=lambda n: (n.keys, k.target[n.member.shard] & slots == slots, n.config_epoch))
-            found.do(DropSlots(loser.member, slots))
+            loser = min(
+                first, other, key=lambda n: (n.keys, state.target[n.member.shard] & slots == slots, n.config_epoch)
+            )
+            builder.do(DropSlots(loser.member, slots))
     for shard in shards:
         for node in shard.nodes:
-            if shard.primary is None or node is shard.primary or node.member not in k.owned:
+            if shard.primary is None or node is shard.primary or node.member not in state.owned:
                 continue
             # If the second owner holds keys, its slots are migrated to the primary instead.
-            if not node.keys and not node.running_jobs and not k.disputes:
-                found.do(DropSlots(node.member, k.owned[node.member]))
+            if not node.keys and not node.running_jobs and not state.conflicts:
+                builder.do(DropSlots(node.member, state.owned[node.member]))
 
 
-def assignable(k: ClusterState, shards: Sequence[Shard], shard: Shard) -> SlotSet:
+def assignable(state: ClusterState, shards: Sequence[Shard], shard: Shard) -> SlotSet:
     """Return the unowned slots that may be assigned to the shard's primary now."""
-    if _all_disks_are_empty(k) or k.must_wait_for:
+    if _all_volumes_are_empty(state) or state.must_wait_for:
         return EMPTY
-    return k.target[shard.index] & _unowned_slots(k, shards)
+    return state.target[shard.index] & _unowned_slots(state, shards)
 
 
-def assign_slots(k: ClusterState, shards: Sequence[Shard], found: Gathered[Action], *, apart: Set[Member]) -> None:
-    """Plan the assignment of unowned slots to each shard's primary, except for the members in `apart`.
+def assign_slots(
+    state: ClusterState, shards: Sequence[Shard], builder: Gathered[Action], *, excluded: Set[Member]
+) -> None:
+    """Plan the assignment of unowned slots to each shard's primary, except for the members in `excluded`.
 
     Never assigns slots that a missing member may own or that a replica of a lost owner may take over. Slots whose data
     may be permanently lost require `allowDataLoss`.
     """
-    if _all_disks_are_empty(k):
-        _refuse_to_form_on_empty_disks(k, found)
+    if _all_volumes_are_empty(state):
+        _block_on_empty_volumes(state, builder)
         return
-    if k.forgotten:
-        _refuse_emptied_shards(k, found)
-    unowned = _unowned_slots(k, shards)
-    epoch = k.newest_epoch
+    if state.forgotten:
+        _block_on_emptied_shards(state, builder)
+    unowned = _unowned_slots(state, shards)
+    epoch = state.newest_epoch
     for shard in shards:
-        slots = k.target[shard.index] & unowned
+        slots = state.target[shard.index] & unowned
         if shard.waits_for:
-            found.wait(k.spec.shard_members(shard.index)[0], shard.waits_for)
+            builder.wait(state.spec.shard_members(shard.index)[0], shard.waits_for)
         if shard.problem is not None:
-            found.problems.append(shard.problem)
+            builder.problems.append(shard.problem)
         if not slots or shard.primary is None:
             continue
-        if k.must_wait_for:
-            names = ", ".join(map(str, k.must_wait_for))
-            late = k.spec.formed and all(k.silent_for(member, PATIENCE_S) for member in k.must_wait_for)
+        if state.must_wait_for:
+            names = ", ".join(map(str, state.must_wait_for))
+            late = state.spec.formed and all(state.silent_for(member, PATIENCE_S) for member in state.must_wait_for)
             hint = "; to continue without it, set `allowDataLoss: true`" if late else ""
-            found.wait(shard.primary.member, f"{names} responds: it may own slots {slots}{hint}")
+            builder.wait(shard.primary.member, f"{names} responds: it may own slots {slots}{hint}")
             continue
         primary = shard.primary
-        if primary.member in apart:
+        if primary.member in excluded:
             continue
         if not primary.peers and primary.config_epoch == 0:
             epoch += 1
-            found.do(SetEpoch(primary.member, epoch))
-            found.do(AssignSlots(primary.member, slots, lost=k.spec.formed))
+            builder.do(SetEpoch(primary.member, epoch))
+            builder.do(AssignSlots(primary.member, slots, lost=state.spec.formed))
         else:
-            lost = bool(slots & union(k.lost.values()))
-            _assign_in_a_cluster(primary, slots, k.view.member_of_id, found, lost=lost)
+            lost = bool(slots & union(state.lost.values()))
+            _assign_in_a_cluster(primary, slots, state.view.member_of_id, builder, lost=lost)
 
 
-def _unowned_slots(k: ClusterState, shards: Sequence[Shard]) -> SlotSet:
-    if k.strangers:
+def _unowned_slots(state: ClusterState, shards: Sequence[Shard]) -> SlotSet:
+    if state.foreign_nodes:
         return EMPTY  # A foreign node may own some: peers ignore its claim if they know an owner with a newer epoch.
     given_up = frozenset[str]().union(*(shard.given_up for shard in shards))
-    return (k.free - k.forgotten) | union(k.lost[node_id] for node_id in given_up)
+    return (state.free - state.forgotten) | union(state.lost[node_id] for node_id in given_up)
 
 
-def _all_disks_are_empty(k: ClusterState) -> bool:
-    return k.spec.formed and k.spec.persistent and not k.spec.accept_data_loss and k.empty_throughout
+def _all_volumes_are_empty(state: ClusterState) -> bool:
+    return state.spec.formed and state.spec.persistent and not state.spec.accept_data_loss and state.all_empty
 
 
-def _refuse_to_form_on_empty_disks(k: ClusterState, found: Gathered[Action]) -> None:
+def _block_on_empty_volumes(state: ClusterState, builder: Gathered[Action]) -> None:
     """Block when all PVCs are empty. PVCs outlive Pods, so the user needs to know that something happened to them."""
-    if k.view.missing:
-        for member in k.view.missing:
-            found.wait(member, "it responds: the volumes of all other members are empty")
+    if state.view.missing:
+        for member in state.view.missing:
+            builder.wait(member, "it responds: the volumes of all other members are empty")
         return
-    found.refuse(
+    builder.refuse(
         "the instance was Ready before, but all its volumes are empty: its data is gone",
         "Restore the volumes, or set `allowDataLoss: true` for the instance to recreate it empty.",
     )
 
 
-def _refuse_emptied_shards(k: ClusterState, found: Gathered[Action]) -> None:
+def _block_on_emptied_shards(state: ClusterState, builder: Gathered[Action]) -> None:
     """Block when a shard came back empty and its former owner was removed with `CLUSTER FORGET`."""
-    names = " and ".join(f"shard {index}" for index in k.emptied)
-    found.refuse(
-        f"slots {k.forgotten} have no owner, and {names} restarted without data: their keys are gone",
-        f"{way_back(k)} {CONSENT}",
-        *(member for index in k.emptied for member in k.spec.shard_members(index)),
+    names = " and ".join(f"shard {index}" for index in state.emptied)
+    builder.refuse(
+        f"slots {state.forgotten} have no owner, and {names} restarted without data: their keys are gone",
+        f"{recovery_hint(state)} {CONSENT}",
+        *(member for index in state.emptied for member in state.spec.shard_members(index)),
     )
 
 
 def _assign_in_a_cluster(
-    primary: NodeView, slots: SlotSet, owners: Container[str], found: Gathered[Action], *, lost: bool
+    primary: NodeView, slots: SlotSet, owners: Container[str], builder: Gathered[Action], *, lost: bool
 ) -> None:
     """Assign the slots that the primary considers free, and drop its outdated records of live owners."""
     stale = {node_id: peer.slots & slots for node_id, peer in primary.peers.items() if peer.slots.bits & slots.bits}
     outdated = union(believed for node_id, believed in stale.items() if node_id in owners)
     if outdated:
-        found.do(DropSlots(primary.member, outdated))
+        builder.do(DropSlots(primary.member, outdated))
     ready = slots - union(stale.values())
     if ready:
-        found.do(AssignSlots(primary.member, ready, raise_epoch=True, lost=lost))
+        builder.do(AssignSlots(primary.member, ready, raise_epoch=True, lost=lost))
     if stale:
-        found.symptom(primary.member, f"it forgets the former owner of slots {union(stale.values())}")
+        builder.symptom(primary.member, f"it forgets the former owner of slots {union(stale.values())}")
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -157,31 +161,35 @@ def _assign_in_a_cluster(
 # loses nothing in a reset, so it gets a new ID whenever there is doubt.
 
 
-def start_anew(k: ClusterState, shards: Sequence[Shard], found: Gathered[Action]) -> Set[Member]:
+def reset_banned_nodes(state: ClusterState, shards: Sequence[Shard], builder: Gathered[Action]) -> Set[Member]:
     """Plan a reset for members that are about to get their first slots under an ID that may be banned.
 
     Returns those members. They must get no slots and no `CLUSTER MEET` before the reset.
     """
     primaries = ((shard, shard.primary) for shard in shards if shard.primary is not None)
-    to_reset = {node.member for shard, node in primaries if _may_be_banned(k, node) and _takes_slots(k, shards, shard)}
+    to_reset = {
+        node.member for shard, node in primaries if _may_be_banned(state, node) and _takes_slots(state, shards, shard)
+    }
     for member in sorted(to_reset):
-        found.do(ResetNode(member))
+        builder.do(ResetNode(member))
     return to_reset
 
 
-def _takes_slots(k: ClusterState, shards: Sequence[Shard], shard: Shard) -> bool:
+def _takes_slots(state: ClusterState, shards: Sequence[Shard], shard: Shard) -> bool:
     """Return whether the shard is about to get slots, by assignment or migration."""
-    from_others = k.spec.may_move and not k.disputes and k.target[shard.index] & union(k.owned.values())
-    return bool(from_others or assignable(k, shards, shard))
+    from_others = (
+        state.spec.may_move and not state.conflicts and state.target[shard.index] & union(state.owned.values())
+    )
+    return bool(from_others or assignable(state, shards, shard))
 
 
-def _may_be_banned(k: ClusterState, node: NodeView) -> bool:
+def _may_be_banned(state: ClusterState, node: NodeView) -> bool:
     """Return whether the node and its replicas are empty, and its ID was in the cluster before this run saw it."""
     if node.fresh or not node.is_empty:
         return False
-    if any(other.primary_id == node.node_id and other.keys for other in k.nodes.values()):
+    if any(other.primary_id == node.node_id and other.keys for other in state.nodes.values()):
         return False
-    entries = [peer for other in k.nodes.values() if (peer := other.peers.get(node.node_id)) is not None]
+    entries = [peer for other in state.nodes.values() if (peer := other.peers.get(node.node_id)) is not None]
     return bool(entries or node.peers) and not any(peer.slots for peer in entries)
 
 
@@ -201,181 +209,189 @@ def _may_be_banned(k: ClusterState, node: NodeView) -> bool:
 # A running atomic migration is never canceled, even if it is no longer wanted; it finishes, and its slots migrate back.
 # A cancellation during the ownership change lets the source accept writes that are then lost.
 
-MOST_KEYS_AT_ONCE = 500_000
+MAX_KEYS_PER_JOB = 500_000
 """The approximate key limit of one atomic migration. A failed job restarts from zero, and progress shows per job."""
-MOST_BYTES_AT_ONCE = 1 << 30
+MAX_BYTES_PER_JOB = 1 << 30
 """The approximate byte limit of one atomic migration. Servers send large values at about 100 MB/s."""
-SWAPPED_PART = 8
+SWAP_DIVISOR = 8
 """A shard that is both a target and a source receives 1/SWAPPED_PART of its slot count at a time, or what it lacks."""
-MOST_OPEN, FEWEST_OPEN = 1024, 8
+MAX_OPEN_SLOTS, MIN_OPEN_SLOTS = 1024, 8
 """The bounds on the number of slots that one key-by-key migration opens at a time."""
-MOST_OPEN_KEYS = 20_000
+MAX_OPEN_KEYS = 20_000
 """The approximate number of keys in those open slots, which keeps each slot open only briefly."""
 
 
 @dataclass(frozen=True)
 class Transfer:
-    """Slots to migrate from the source `giver` to the target `taker`. `begun` is the subset that is already open."""
+    """Slots to migrate from `source` to `target`. `begun` is the subset that is already open."""
 
-    giver: NodeView
-    taker: NodeView
+    source: NodeView
+    target: NodeView
     slots: SlotSet
     begun: SlotSet
 
 
-def move_slots(k: ClusterState, shards: Sequence[Shard], found: Gathered[Action]) -> None:
+def migrate_slots(state: ClusterState, shards: Sequence[Shard], builder: Gathered[Action]) -> None:
     """Plan the migration of slots that are on the wrong live shard, and wait for running atomic migrations."""
-    if k.disputes:
+    if state.conflicts:
         return
-    transfers = list(_transfers(k, shards))
-    found.to_move = union(one.slots for one in transfers)
-    for node in k.view.nodes.values():
+    transfers = list(_transfers(state, shards))
+    builder.slots_to_migrate = union(transfer.slots for transfer in transfers)
+    for node in state.view.nodes.values():
         for job in node.running_jobs:
-            found.wait(
+            builder.wait(
                 node.member,
-                f"{counted(job.slots)} finish migrating to {k.view.member_of_id.get(job.other_id, 'a node')}",
+                f"{counted(job.slots)} finish migrating to {state.view.member_of_id.get(job.other_id, 'a node')}",
             )
-    if not k.spec.may_move:
-        _refuse_migration(transfers, found)
+    if not state.spec.may_move:
+        _block_on_misplaced_slots(transfers, builder)
         return
-    roles = Roles.of(k, found)
+    roles = Roles.of(state, builder)
     # Started migrations go first, then the sources with the most excess slots.
-    excess = {one.giver.member: len(one.giver.slots) - len(k.target[one.giver.member.shard]) for one in transfers}
-    for one in sorted(transfers, key=lambda one: (not one.begun, -excess[one.giver.member])):
-        wait = _target_not_ready(k, shards, one)
+    excess = {
+        transfer.source.member: len(transfer.source.slots) - len(state.target[transfer.source.member.shard])
+        for transfer in transfers
+    }
+    for transfer in sorted(transfers, key=lambda transfer: (not transfer.begun, -excess[transfer.source.member])):
+        wait = _target_not_ready(state, shards, transfer)
         if wait is not None:
-            found.symptoms.append(wait)
+            builder.symptoms.append(wait)
             continue
-        if not all_is_heard(k, one.giver, one.taker, one.slots, found):
+        if not gossip_allows_migration(state, transfer.source, transfer.target, transfer.slots, builder):
             continue
-        if not roles.allow(one.giver, one.taker, k.spec.migration.max_parallel):
-            found.symptom(one.taker.member, f"{one.giver.member} can start migrating {len(one.slots)} slots to it")
+        if not roles.allow(transfer.source, transfer.target, state.spec.migration.max_parallel):
+            builder.symptom(
+                transfer.target.member,
+                f"{transfer.source.member} can start migrating {len(transfer.slots)} slots to it",
+            )
             continue
-        step = _migration_step(k, _limit_swap(one, excess) if one.taker.member in excess else one, found)
+        step = _migration_step(
+            state, _limit_swap(transfer, excess) if transfer.target.member in excess else transfer, builder
+        )
         if step is not None:
-            found.do(step)
+            builder.do(step)
 
 
-def _transfers(k: ClusterState, shards: Sequence[Shard]) -> Iterator[Transfer]:
+def _transfers(state: ClusterState, shards: Sequence[Shard]) -> Iterator[Transfer]:
     """Yield the required migrations. Skips slots whose target shard has no primary yet."""
     targets = {shard.index: shard.primary for shard in shards if shard.primary is not None}
-    for member in sorted(k.owned):
-        source = k.nodes[member]
-        for shard, wanted in enumerate(k.target):
-            slots, target = k.owned[member] & wanted, targets.get(shard)
+    for member in sorted(state.owned):
+        source = state.nodes[member]
+        for shard, wanted in enumerate(state.target):
+            slots, target = state.owned[member] & wanted, targets.get(shard)
             if slots and target is not None and target is not source:
-                yield Transfer(source, target, slots, on_the_way(k, source, target) & slots)
+                yield Transfer(source, target, slots, slots_in_transit(state, source, target) & slots)
 
 
-def _refuse_migration(transfers: Sequence[Transfer], found: Gathered[Action]) -> None:
+def _block_on_misplaced_slots(transfers: Sequence[Transfer], builder: Gathered[Action]) -> None:
     if not transfers:
         return
-    summary = ", ".join(f"{len(t.slots)} from {t.giver.member} to {t.taker.member}" for t in transfers[:4])
+    summary = ", ".join(f"{len(t.slots)} from {t.source.member} to {t.target.member}" for t in transfers[:4])
     more = f" and {len(transfers) - 4} more" if len(transfers) > 4 else ""
-    found.refuse(
+    builder.refuse(
         f"{sum(len(t.slots) for t in transfers)} slots are not on their desired shard: {summary}{more}",
         "Run `pulumi up` to migrate them.",
-        *dict.fromkeys(t.giver.member for t in transfers),
+        *dict.fromkeys(t.source.member for t in transfers),
     )
 
 
-def _target_not_ready(k: ClusterState, shards: Sequence[Shard], one: Transfer) -> Wait | None:
+def _target_not_ready(state: ClusterState, shards: Sequence[Shard], transfer: Transfer) -> Wait | None:
     """Return the condition to wait for before the target primary may receive slots, or None if there is none."""
-    target = one.taker
-    if not all(knows(node, target) and knows(target, node) for node in k.nodes.values() if node is not target):
+    target = transfer.target
+    if not all(knows(node, target) and knows(target, node) for node in state.nodes.values() if node is not target):
         return Wait(target.member, "all nodes are connected to it, before it receives slots")
     if target.is_empty and not target.fresh:
         return Wait(target.member, "it has a node ID that cannot be banned, before it receives slots")
-    if not knows_its_slots(k, target):
+    if not knows_its_slots(state, target):
         return Wait(target.member, "it learns the new owners of its former slots")
     if not target.state_ok:
         return Wait(target.member, "it reports cluster_state:ok, before it receives slots")
     shard = next(shard for shard in shards if shard.primary is target)
     synced_replicas = [node for node in shard.nodes if node is not target and in_sync(node, target)]
-    if k.spec.replicas and not synced_replicas and not _frees_capacity(k, one):
+    if state.spec.replicas and not synced_replicas and not _frees_capacity(state, transfer):
         return Wait(target.member, "it has a replica in sync, before it receives slots", WaitReason.REPLICA_SYNC)
     return None
 
 
-def _frees_capacity(k: ClusterState, one: Transfer) -> bool:
+def _frees_capacity(state: ClusterState, transfer: Transfer) -> bool:
     """Return whether the source must leave before the target's replicas, which are all missing, can be scheduled."""
-    if not k.spec.no_room or one.giver.member.shard < k.spec.shards:
+    if not state.spec.no_room or transfer.source.member.shard < state.spec.shards:
         return False
-    members = k.spec.shard_members(one.taker.member.shard)
-    return all(k.silent_for(member, PATIENCE_S) for member in members if member != one.taker.member)
+    members = state.spec.shard_members(transfer.target.member.shard)
+    return all(state.silent_for(member, PATIENCE_S) for member in members if member != transfer.target.member)
 
 
-def _limit_swap(one: Transfer, beyond: Mapping[Member, int]) -> Transfer:
-    """Limit a transfer to a target that is also a source. `beyond` is each source's number of excess slots."""
-    limit = max(1, len(one.taker.slots) // SWAPPED_PART, -beyond[one.taker.member])
-    return replace(one, slots=one.begun or one.slots.lowest(limit))
+def _limit_swap(transfer: Transfer, excess: Mapping[Member, int]) -> Transfer:
+    """Limit a transfer to a target that is also a source. `excess` is each source's number of excess slots."""
+    limit = max(1, len(transfer.target.slots) // SWAP_DIVISOR, -excess[transfer.target.member])
+    return replace(transfer, slots=transfer.begun or transfer.slots.lowest(limit))
 
 
-def _migration_step(k: ClusterState, one: Transfer, found: Gathered[Action]) -> Action | None:
-    atomic = one.giver.moves_atomically and one.taker.moves_atomically
-    method = k.spec.migration.method
+def _migration_step(state: ClusterState, transfer: Transfer, builder: Gathered[Action]) -> Action | None:
+    atomic = transfer.source.supports_atomic_migration and transfer.target.supports_atomic_migration
+    method = state.spec.migration.method
     if method == "atomic" and not atomic:
-        found.refuse(
-            f"{one.giver.member} and {one.taker.member} cannot migrate slots atomically: that requires Valkey 9.0, "
-            f"but they run {one.giver.version} and {one.taker.version}",
+        builder.refuse(
+            f"{transfer.source.member} and {transfer.target.member} cannot migrate slots atomically: that requires "
+            f"Valkey 9.0, but they run {transfer.source.version} and {transfer.target.version}",
             "Set `migration: {method: auto}`, or upgrade first.",
-            one.giver.member,
-            one.taker.member,
+            transfer.source.member,
+            transfer.target.member,
         )
         return None
-    if not atomic or method == "keys" or one.begun:
-        if problem := one_database_only((one.giver, one.taker)) or _version_conflict(k, one):
-            found.problems.append(problem)
+    if not atomic or method == "keys" or transfer.begun:
+        if problem := other_databases_problem((transfer.source, transfer.target)) or _version_conflict(state, transfer):
+            builder.problems.append(problem)
             return None
-        return _key_by_key_step(k, one, begun_alone=atomic and method != "keys")
-    return _atomic_step(one, found)
+        return _key_by_key_step(state, transfer, open_only=atomic and method != "keys")
+    return _atomic_step(transfer, builder)
 
 
-def _version_conflict(k: ClusterState, one: Transfer) -> Blocked | None:
+def _version_conflict(state: ClusterState, transfer: Transfer) -> Blocked | None:
     """Return `Blocked` if the source runs Valkey 9 or later and the older target cannot read its keys, else None.
 
     An upgrade migrates no slots until the rollout has finished (`Spec.slots_stay`), so this happens only if the spec
     has the older version.
     """
-    source, target = one.giver, one.taker
-    if not source.moves_atomically or target.moves_atomically:
+    source, target = transfer.source, transfer.target
+    if not source.supports_atomic_migration or target.supports_atomic_migration:
         return None
     return Blocked(
         f"{source.member} runs Valkey {source.version} and {target.member} runs {target.version}, which cannot "
         "read the keys of a newer server",
-        f'Run `pulumi up` with `version: "{line_of(source.version)}"` and `shards: {k.spec.shards}`. It upgrades '
+        f'Run `pulumi up` with `version: "{line_of(source.version)}"` and `shards: {state.spec.shards}`. It upgrades '
         "all members first and then migrates the slots.",
         (source.member, target.member),
     )
 
 
-def _atomic_step(one: Transfer, found: Gathered[Action]) -> Action | None:
+def _atomic_step(transfer: Transfer, builder: Gathered[Action]) -> Action | None:
     """Return the next atomic migration, or None if one to this target is running or none can start.
 
     The server rejects a migration while it has open slots. It also rejects slots that are part of another running
     migration, which may be to a node whose failure it has not detected yet.
     """
-    source, target = one.giver, one.taker
+    source, target = transfer.source, transfer.target
     if any(job.other_id == target.node_id for job in source.running_jobs):
         return None
     if source.migrating or target.importing or source.importing:
-        found.symptom(source.member, "its open slots are closed, before it migrates others")
+        builder.symptom(source.member, "its open slots are closed, before it migrates others")
         return None
-    free = one.slots - union(job.slots for job in source.running_jobs)
+    free = transfer.slots - union(job.slots for job in source.running_jobs)
     if not free:
         return None
     count = max(1, len(source.slots))
-    limit_by_keys = MOST_KEYS_AT_ONCE * count // max(1, source.keys)
-    limit_by_bytes = MOST_BYTES_AT_ONCE * count // max(1, source.dataset_bytes)
+    limit_by_keys = MAX_KEYS_PER_JOB * count // max(1, source.keys)
+    limit_by_bytes = MAX_BYTES_PER_JOB * count // max(1, source.dataset_bytes)
     slots = free.lowest(max(1, _floor_power_of_two(min(limit_by_keys, limit_by_bytes))))
     return MigrateSlots(
         source.member, target.member, target.node_id, slots, first=not target.slots, untouched=_is_untouched(target)
     )
 
 
-def _is_untouched(taker: NodeView) -> bool:
+def _is_untouched(target: NodeView) -> bool:
     """Return whether the node owns no slots and is not receiving any."""
-    return not (taker.slots or taker.importing or taker.is_moving_slots)
+    return not (target.slots or target.importing or target.is_migrating_slots)
 
 
 def _floor_power_of_two(count: int) -> int:
@@ -386,21 +402,21 @@ def _floor_power_of_two(count: int) -> int:
     return 1 << (count.bit_length() - 1) if count else 0
 
 
-def _key_by_key_step(k: ClusterState, one: Transfer, *, begun_alone: bool) -> Action:
-    """Return a `MoveKeys` step for the open slots and, unless `begun_alone` is set, a limited number of new ones."""
-    source, target = one.giver, one.taker
-    limit_by_keys = _floor_power_of_two(MOST_OPEN_KEYS * max(1, len(source.slots)) // max(1, source.keys))
-    limit = min(MOST_OPEN, max(FEWEST_OPEN, limit_by_keys)) if target.slots else 1
-    more = 0 if begun_alone else max(0, limit - len(one.begun))
-    slots = one.begun | (one.slots - one.begun).lowest(more)
+def _key_by_key_step(state: ClusterState, transfer: Transfer, *, open_only: bool) -> Action:
+    """Return a `MoveKeys` step for the open slots and, unless `open_only` is set, a limited number of new ones."""
+    source, target = transfer.source, transfer.target
+    limit_by_keys = _floor_power_of_two(MAX_OPEN_KEYS * max(1, len(source.slots)) // max(1, source.keys))
+    limit = min(MAX_OPEN_SLOTS, max(MIN_OPEN_SLOTS, limit_by_keys)) if target.slots else 1
+    more = 0 if open_only else max(0, limit - len(transfer.begun))
+    slots = transfer.begun | (transfer.slots - transfer.begun).lowest(more)
     return MoveKeys(
         source.member,
         source.node_id,
         target.member,
         target.node_id,
         slots,
-        begun=one.begun,
+        begun=transfer.begun,
         first=not target.slots,
         untouched=_is_untouched(target),
-        pipeline=k.spec.migration.pipeline,
+        pipeline=state.spec.migration.pipeline,
     )

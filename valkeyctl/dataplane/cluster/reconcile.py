@@ -10,13 +10,13 @@ from valkeyctl.dataplane.client import Dialer
 from valkeyctl.dataplane.cluster.apply import apply_all
 from valkeyctl.dataplane.cluster.migrate import weigh
 from valkeyctl.dataplane.cluster.observe import observe_over
-from valkeyctl.dataplane.cluster.plan import KNOWN_FOR_GOOD, Plan, plan
-from valkeyctl.dataplane.cluster.shards import NewNodeTracker, pings_take_s
+from valkeyctl.dataplane.cluster.plan import WAIT_FOR_BAN_EXPIRY, Plan, plan
+from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import Directory, Member, Spec, where
 from valkeyctl.dataplane.plan import Round
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
-from valkeyctl.dataplane.progress import MoveClock, Progress, told
+from valkeyctl.dataplane.progress import MigrationProgress, Progress, told
 from valkeyctl.dataplane.reconcile import Deadline, Hooks, run
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, union
 from valkeyctl.dataplane.steps import (
@@ -64,13 +64,13 @@ def converge(
         members = MemberTracker[NodeView](
             directory, lambda at: observe_over(pool, spec, at).outcomes, missing_since=missing_since
         )
-        work = _ClusterWork(spec, pool, members, NewNodeTracker(pings_take_s(spec)), decide, deadline)
+        work = _ClusterReconciler(spec, pool, members, NewNodeTracker(ping_cycle_s(spec)), decide, deadline)
         return run(work, deadline_s=deadline_s, deadline=deadline, progress=progress, may_go_on=may_go_on, hooks=work)
 
 
 @dataclass
-class _ClusterWork(Hooks[View, Action]):
-    """The `Work` and the `Hooks` of one reconcile of a cluster."""
+class _ClusterReconciler(Hooks[View, Action]):
+    """The `Reconciler` and the `Hooks` of one reconcile of a cluster."""
 
     spec: Spec
     pool: ConnectionPool
@@ -78,7 +78,7 @@ class _ClusterWork(Hooks[View, Action]):
     new_nodes: NewNodeTracker
     planner: Callable[[Spec, View], Plan]
     deadline: Deadline | None
-    _migration: MoveClock = field(default_factory=MoveClock)
+    _migration: MigrationProgress = field(default_factory=MigrationProgress)
     _started_migrations: set[MigrateSlots] = field(default_factory=set[MigrateSlots])
     _known_failed_jobs: set[str] | None = None
     _pending_failovers: set[Action] = field(default_factory=set[Action])
@@ -112,7 +112,7 @@ class _ClusterWork(Hooks[View, Action]):
             job.name: (node, job)
             for node in view.nodes.values()
             for job in node.jobs
-            if job.gives and job.state is JobState.FAILED
+            if job.is_source and job.state is JobState.FAILED
         }
         # Accumulate the names, because a briefly unreachable node reports the same jobs again.
         known = self._known_failed_jobs
@@ -127,11 +127,11 @@ class _ClusterWork(Hooks[View, Action]):
     def after_plan(self, next_plan: Plan, view: View) -> str:
         """Update the migration progress, and measure the remaining slots once if the migration is slow."""
         migration = self._migration
-        left = next_plan.to_move if isinstance(next_plan, Round) else EMPTY
+        left = next_plan.slots_to_migrate if isinstance(next_plan, Round) else EMPTY
         finished = not left and migration.line() and self._are_on_target(migration.all, view)
         message = told(migration.all, EMPTY, migration.weight, 0.0) if finished else ""
-        migration.see(left, moving=any(node.is_moving_slots for node in view.nodes.values()))
-        if migration.wants_weight:
+        migration.see(left, moving=any(node.is_migrating_slots for node in view.nodes.values()))
+        if migration.should_measure:
             outgoing = {member: node.slots & left for member, node in view.nodes.items() if node.slots.bits & left.bits}
             migration.weight = weigh(self.pool, outgoing, self.members.endpoints)
         return message
@@ -154,13 +154,17 @@ class _ClusterWork(Hooks[View, Action]):
         """Return the migration progress, or the wait for a node whose ID may still be banned."""
         if migrated := self._migration.line():
             return f"{migrated}; {self.summarize(view)}"
-        lacked = [member for member, node in view.nodes.items() if node.lacked]
-        return f"{self.summarize(view)}; {Wait(min(lacked), KNOWN_FOR_GOOD).describe()}" if lacked else ""
+        recently_unknown = [member for member, node in view.nodes.items() if node.recently_unknown]
+        return (
+            f"{self.summarize(view)}; {Wait(min(recently_unknown), WAIT_FOR_BAN_EXPIRY).describe()}"
+            if recently_unknown
+            else ""
+        )
 
     def _are_on_target(self, slots: SlotSet, view: View) -> bool:
         """Return whether the slots are on their target shards. A plan may lack migrations for other reasons."""
-        k = ClusterState(self.spec, view)
-        return slots.issubset(union(owned & k.target[member.shard] for member, owned in k.owned.items()))
+        state = ClusterState(self.spec, view)
+        return slots.issubset(union(owned & state.target[member.shard] for member, owned in state.owned.items()))
 
 
 def _is_primary(member: Member, view: View) -> bool:

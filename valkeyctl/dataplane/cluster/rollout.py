@@ -8,9 +8,9 @@ from valkeyctl.dataplane.candidates import (
     Candidate,
     switchover_target,
 )
-from valkeyctl.dataplane.cluster.membership import remind_of_slots
+from valkeyctl.dataplane.cluster.membership import announce_slots
 from valkeyctl.dataplane.cluster.plan import Plan, plan
-from valkeyctl.dataplane.cluster.replicas import can_hand_over, hand_over, is_fit, move_role, owner_of
+from valkeyctl.dataplane.cluster.replicas import can_hand_over, hand_over, is_fit, owner_of, start_switchover
 from valkeyctl.dataplane.cluster.shards import Shard, decide_shards, owns_nothing
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import WaitReason
@@ -29,14 +29,14 @@ def plan_roles(spec: Spec, view: View) -> Plan:
 
     Does not wait for the former primary to resynchronize, because it may be unable to replicate a newer version.
     """
-    k = ClusterState(spec, view)
-    shards = decide_shards(k)
+    state = ClusterState(spec, view)
+    shards = decide_shards(state)
     builder = Gathered[Action]()
-    hand_over(k, shards, builder)
+    hand_over(state, shards, builder)
     for shard in shards:
-        if shard.index in spec.primaries and owner_of(k, shard) is None and not owns_nothing(k, shard):
+        if shard.index in spec.primaries and owner_of(state, shard) is None and not owns_nothing(state, shard):
             builder.wait(Member(shard.index, 0), f"shard {shard.index} has exactly one reachable primary")
-    remind_of_slots(k, shards, builder)
+    announce_slots(state, shards, builder)
     waits = (*builder.waits, *builder.symptoms)
     return Round(tuple(builder.actions), waits) if builder.actions or waits else Done()
 
@@ -48,11 +48,11 @@ def plan_retreat(spec: Spec, view: View, *, keep: int) -> Plan:
     primary may be one of them; a shard without slots is not. While waiting, the plan includes the normal repairs, or a
     member that came back empty would never synchronize. No slots migrate.
     """
-    k = ClusterState(spec, view)
-    shards = decide_shards(k)
+    state = ClusterState(spec, view)
+    shards = decide_shards(state)
     builder = Gathered[Action]()
     for shard in shards:
-        _plan_shard_scale_in(k, shards, shard, keep, builder)
+        _plan_shard_scale_in(state, shards, shard, keep, builder)
     waits = (*builder.waits, *builder.symptoms)
     if builder.actions or not waits:
         return Round(tuple(builder.actions), waits) if builder.actions else Done()
@@ -63,39 +63,39 @@ def plan_retreat(spec: Spec, view: View, *, keep: int) -> Plan:
 
 def leaving_primaries(spec: Spec, view: View, *, keep: int) -> tuple[NodeView, ...]:
     """Return the primaries that the scale-in would remove: those with an ordinal of `keep` or higher."""
-    k = ClusterState(spec, view)
-    owners = (owner_of(k, shard) for shard in decide_shards(k))
+    state = ClusterState(spec, view)
+    owners = (owner_of(state, shard) for shard in decide_shards(state))
     return tuple(owner for owner in owners if owner is not None and owner.member.ordinal >= keep)
 
 
 def _plan_shard_scale_in(
-    k: ClusterState, shards: tuple[Shard, ...], shard: Shard, keep: int, found: Gathered[Action]
+    state: ClusterState, shards: tuple[Shard, ...], shard: Shard, keep: int, builder: Gathered[Action]
 ) -> None:
-    primary = owner_of(k, shard)
+    primary = owner_of(state, shard)
     first = Member(shard.index, 0)
     if primary is None:
-        if not owns_nothing(k, shard):
-            found.wait(first, f"shard {shard.index} has exactly one reachable primary, which may be scaled in")
+        if not owns_nothing(state, shard):
+            builder.wait(first, f"shard {shard.index} has exactly one reachable primary, which may be scaled in")
         return
     if primary.member.ordinal < keep:
         for node in shard.nodes:
             if node.member.ordinal >= keep and node.slots:
-                found.wait(node.member, f"it learns that {primary.member} has taken over")
+                builder.wait(node.member, f"it learns that {primary.member} has taken over")
         return
     candidates = [node for node in shard.nodes if node.member.ordinal < keep and is_fit(node, primary)]
     best = switchover_target(
         candidates, lambda node: Candidate(node.member, node.offset), primary_offset=primary.offset
     )
     if best is None:
-        found.wait(
+        builder.wait(
             first,
             f"a remaining member with a healthy disk is in sync with {primary.member}, which is being removed",
             WaitReason.REPLICA_SYNC,
         )
-    elif not found.actions and can_hand_over(k, shards, primary, best):
-        move_role(k, primary, best, found)
+    elif not builder.actions and can_hand_over(state, shards, primary, best):
+        start_switchover(state, primary, best, builder)
     else:
-        found.wait(best.member, f"it is ready for a switchover from {primary.member}, which is being removed")
+        builder.wait(best.member, f"it is ready for a switchover from {primary.member}, which is being removed")
 
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -28,7 +28,7 @@ NODE_TIMEOUT_MS = 15000
 MARGIN_S = 1.0
 
 
-def pings_take_s(spec: Spec) -> float:
+def ping_cycle_s(spec: Spec) -> float:
     """Return the seconds within which every node pings every other: half the node timeout, plus a margin."""
     return (spec.node_timeout_ms or NODE_TIMEOUT_MS) / 2000 + MARGIN_S
 
@@ -36,11 +36,11 @@ def pings_take_s(spec: Spec) -> float:
 class NewNodeTracker:
     """A tracker of node IDs across the observations of one reconcile. Not thread-safe.
 
-    `pings_take_s` is the result of the function of that name.
+    `ping_cycle_s` is the result of the function of that name.
     """
 
-    def __init__(self, pings_take_s: float) -> None:
-        self._pings_take_s = pings_take_s
+    def __init__(self, ping_cycle_s: float) -> None:
+        self._pings_take_s = ping_cycle_s
         self._alone: set[str] = set()
         self._new: set[str] = set()
         self._settled: set[str] = set()
@@ -48,7 +48,7 @@ class NewNodeTracker:
         self._unknown_at: dict[str, float] = {}
 
     def mark(self, outcomes: Mapping[Member, Outcome]) -> Mapping[Member, Outcome]:
-        """Return the outcomes with `NodeView.fresh` and `NodeView.lacked` set from all observations so far.
+        """Return the outcomes with `NodeView.fresh` and `NodeView.recently_unknown` set from all observations so far.
 
         An ID stops being fresh when a node that knew it no longer does. A node without any peers is ignored for that,
         because it was reset rather than sent a FORGET.
@@ -69,12 +69,14 @@ class NewNodeTracker:
             for node in nodes
             if not node.peers and not node.current_epoch and node.node_id not in known_to_any
         }
-        lacked = self._recently_unknown(known_to, forgotten)
-        self._settled |= {node.node_id for node in nodes if node.slots and _all_agree(node, nodes)} - lacked
+        recently_unknown = self._recently_unknown(known_to, forgotten)
+        self._settled |= {node.node_id for node in nodes if node.slots and _all_agree(node, nodes)} - recently_unknown
         self._known_to |= known_to
         fresh = self._new | self._settled
         return {
-            member: replace(outcome, fresh=outcome.node_id in fresh, lacked=outcome.node_id in lacked)
+            member: replace(
+                outcome, fresh=outcome.node_id in fresh, recently_unknown=outcome.node_id in recently_unknown
+            )
             if isinstance(outcome, NodeView)
             else outcome
             for member, outcome in outcomes.items()
@@ -122,7 +124,7 @@ class Shard:
         waits_for: The event that will decide the primary, for display.
         problem: Why the primary cannot be decided without the user.
         heirs: The failover candidates: replicas with a copy of a lost primary's data.
-        without_vote: A candidate is to take over without an election, as the user's `takeover` setting allows.
+        takeover: A candidate is to take over without an election, as the user's `takeover` setting allows.
         given_up: The IDs of lost owners that have no candidate and whose slots may be reassigned.
     """
 
@@ -132,7 +134,7 @@ class Shard:
     waits_for: str = ""
     problem: Blocked | None = None
     heirs: tuple[NodeView, ...] = ()
-    without_vote: bool = False
+    takeover: bool = False
     given_up: frozenset[str] = frozenset()
 
 
@@ -141,7 +143,7 @@ def has_copy(node: NodeView) -> bool:
     return node.keys > 0 or (node.link is not None and node.link.was_up)
 
 
-def asks_for_votes(k: ClusterState, node: NodeView) -> bool:
+def starts_election(state: ClusterState, node: NodeView) -> bool:
     """Return whether a replica starts an election by itself when its primary fails.
 
     It does not if its link has never been up since it started, or has been down for somewhat more than ten node
@@ -149,161 +151,165 @@ def asks_for_votes(k: ClusterState, node: NodeView) -> bool:
     """
     if node.link is None:
         return True
-    timeout_s = (k.spec.node_timeout_ms or NODE_TIMEOUT_MS) / 1000
+    timeout_s = (state.spec.node_timeout_ms or NODE_TIMEOUT_MS) / 1000
     return node.link.was_up and node.link.down_s <= 11 * timeout_s + PING_PERIOD_S
 
 
-def owns_nothing(k: ClusterState, shard: Shard) -> bool:
+def owns_nothing(state: ClusterState, shard: Shard) -> bool:
     """Return whether the shard has no slots and no migration, and every slot's owner is known.
 
     That applies to a shard whose layout is empty and to a drained leaving shard.
     """
-    busy = any(n.member in k.owned or n.migrating or n.importing or n.is_moving_slots for n in shard.nodes)
-    return not busy and not k.held[shard.index] and not k.free
+    busy = any(n.member in state.owned or n.migrating or n.importing or n.is_migrating_slots for n in shard.nodes)
+    return not busy and not state.held[shard.index] and not state.free
 
 
-def decide_shards(k: ClusterState) -> tuple[Shard, ...]:
+def decide_shards(state: ClusterState) -> tuple[Shard, ...]:
     """Return the state of every desired shard in order, followed by the leaving shards that are still draining."""
-    return tuple(_decide(k, shard) for shard in (*range(k.spec.shards), *k.draining))
+    return tuple(_decide(state, shard) for shard in (*range(state.spec.shards), *state.draining))
 
 
-def _decide(k: ClusterState, index: int) -> Shard:
-    nodes = tuple(k.nodes[m] for m in k.spec.shard_members(index) if m in k.nodes)
-    owners = [node for node in nodes if node.member in k.owned]
-    lost = [k.ghost_of_id[node_id] for node_id, shard in k.shard_of_ghost.items() if shard == index]
-    obstacles = {stale.node_id: _reassignment_obstacle(k, index, nodes, stale) for stale in lost}
+def _decide(state: ClusterState, index: int) -> Shard:
+    nodes = tuple(state.nodes[m] for m in state.spec.shard_members(index) if m in state.nodes)
+    owners = [node for node in nodes if node.member in state.owned]
+    lost = [state.ghost_of_id[node_id] for node_id, shard in state.shard_of_stale.items() if shard == index]
+    obstacles = {stale.node_id: _reassignment_obstacle(state, index, nodes, stale) for stale in lost}
     given_up = frozenset(node_id for node_id, undecided in obstacles.items() if undecided is None)
     undecided = next((undecided for undecided in obstacles.values() if undecided is not None), None)
     if owners:
-        primary = max(owners, key=lambda n: (n.keys, len(k.owned[n.member]), -n.member.ordinal))
+        primary = max(owners, key=lambda n: (n.keys, len(state.owned[n.member]), -n.member.ordinal))
         return replace(undecided or Shard(index, nodes), primary=primary, given_up=given_up)
     if undecided is not None:
         return undecided
-    importers = tuple(node for node in nodes if k.has_first_keys(node))
+    importers = tuple(node for node in nodes if state.has_first_keys(node))
     if importers:
-        return _with_candidates(k, index, nodes, k.ghost_of_id[importers[0].primary_id], importers)
-    replica_counts = _replica_counts(k)
+        return _with_candidates(state, index, nodes, state.ghost_of_id[importers[0].primary_id], importers)
+    replica_counts = _replica_counts(state)
     primaries = [node for node in nodes if node.role is Role.PRIMARY]
     primary = max(primaries, key=lambda n: (n.keys, replica_counts.get(n.node_id, 0), -n.member.ordinal), default=None)
     return Shard(index, nodes, primary, given_up=given_up)
 
 
-def _reassignment_obstacle(k: ClusterState, index: int, nodes: tuple[NodeView, ...], ghost: StaleNode) -> Shard | None:
+def _reassignment_obstacle(
+    state: ClusterState, index: int, nodes: tuple[NodeView, ...], stale: StaleNode
+) -> Shard | None:
     """Return the shard state that prevents reassigning a lost owner's slots, or None if they may be reassigned."""
-    if ghost.kind is Kind.UNDECLARED:
-        if ghost.seen_alive:
-            return Shard(index, nodes, problem=_on_undeclared(k, ghost))
-        hint = f"to restore it, set {_setting_to_restore(k, ghost)}"
-        return Shard(index, nodes, waits_for=f"{ghost} is marked as failed; {hint}")
-    if ghost.kind is Kind.AWAY and ghost.seen_alive:
-        return Shard(index, nodes, waits_for=f"{ghost} responds; the other nodes can reach it")
-    candidates = tuple(n for n in k.nodes.values() if n.primary_id == ghost.node_id and has_copy(n))
+    if stale.kind is Kind.UNDECLARED:
+        if stale.seen_alive:
+            return Shard(index, nodes, problem=_slots_on_undeclared(state, stale))
+        hint = f"to restore it, set {_setting_to_restore(state, stale)}"
+        return Shard(index, nodes, waits_for=f"{stale} is marked as failed; {hint}")
+    if stale.kind is Kind.AWAY and stale.seen_alive:
+        return Shard(index, nodes, waits_for=f"{stale} responds; the other nodes can reach it")
+    candidates = tuple(n for n in state.nodes.values() if n.primary_id == stale.node_id and has_copy(n))
     if candidates:
-        return _with_candidates(k, index, nodes, ghost, candidates)
-    waits_for = _possible_recovery(k, ghost)
+        return _with_candidates(state, index, nodes, stale, candidates)
+    waits_for = _possible_recovery(state, stale)
     if waits_for:
         return Shard(index, nodes, waits_for=waits_for)
-    return None if k.loss_accepted else Shard(index, nodes, problem=_data_gone(k, ghost))
+    return None if state.loss_accepted else Shard(index, nodes, problem=_data_gone(state, stale))
 
 
 def _with_candidates(
-    k: ClusterState, index: int, nodes: tuple[NodeView, ...], ghost: StaleNode, heirs: tuple[NodeView, ...]
+    state: ClusterState, index: int, nodes: tuple[NodeView, ...], stale: StaleNode, heirs: tuple[NodeView, ...]
 ) -> Shard:
     """Return the state of a shard whose primary is lost and that has failover candidates."""
     names = " or ".join(str(n.member) for n in heirs)
-    after_s = k.spec.takeover_after_s
-    if k.takeover_due:
+    after_s = state.spec.takeover_after_s
+    if state.takeover_due:
         # A member that has not been missing for the full `takeover` time may have newer data.
         recently_missing = [
-            m for m in k.spec.shard_members(index) if m in k.view.missing and not k.silent_for(m, after_s or 0)
+            m
+            for m in state.spec.shard_members(index)
+            if m in state.view.missing and not state.silent_for(m, after_s or 0)
         ]
         waits_for = (
             f"{recently_missing[0]} returns; it may have newer data"
             if recently_missing
-            else f"{names} takes over from {ghost}"
+            else f"{names} takes over from {stale}"
         )
-        return Shard(index, nodes, waits_for=waits_for, heirs=heirs, without_vote=not recently_missing)
-    if not k.majority_possible:
-        return Shard(index, nodes, problem=_no_majority(k, ghost), heirs=heirs)
-    if k.majority_heard:
-        away = any(member in k.view.missing for member in k.spec.shard_members(index))
-        if not away or any(asks_for_votes(k, candidate) for candidate in heirs):
-            return Shard(index, nodes, waits_for=f"{names} takes over from {ghost}", heirs=heirs)
+        return Shard(index, nodes, waits_for=waits_for, heirs=heirs, takeover=not recently_missing)
+    if not state.majority_possible:
+        return Shard(index, nodes, problem=_no_majority(state, stale), heirs=heirs)
+    if state.majority_reachable:
+        away = any(member in state.view.missing for member in state.spec.shard_members(index))
+        if not away or any(starts_election(state, candidate) for candidate in heirs):
+            return Shard(index, nodes, waits_for=f"{names} takes over from {stale}", heirs=heirs)
         # A missing member may have newer data, so a forced failover requires the user's `takeover` setting.
         too_old = f"{names} has been disconnected too long to start an election"
-        waits_for = f"{ghost} returns; {too_old}; {_takeover_hint(after_s)}"
+        waits_for = f"{stale} returns; {too_old}; {_takeover_hint(after_s)}"
         return Shard(index, nodes, waits_for=waits_for, heirs=heirs)
-    elected = f"a majority of the primaries returns and elects {names} to replace {ghost}"
+    elected = f"a majority of the primaries returns and elects {names} to replace {stale}"
     waits_for = f"{elected}; {_takeover_hint(after_s, ' without a majority')}"
     return Shard(index, nodes, waits_for=waits_for, heirs=heirs)
 
 
-def _takeover_hint(after_s: float | None, without: str = "") -> str:
+def _takeover_hint(after_s: float | None, qualifier: str = "") -> str:
     """Describe how the `takeover` setting applies to a replica that cannot be elected."""
     if after_s is None:
-        return f"to let it take over{without}, set `takeover: {{afterSeconds: …}}`"
-    return f"after {after_s:g} s it takes over{without}, as `takeover` allows"
+        return f"to let it take over{qualifier}, set `takeover: {{afterSeconds: …}}`"
+    return f"after {after_s:g} s it takes over{qualifier}, as `takeover` allows"
 
 
-def _possible_recovery(k: ClusterState, ghost: StaleNode) -> str:
+def _possible_recovery(state: ClusterState, stale: StaleNode) -> str:
     """Describe what may still bring back a lost owner or a copy of its data, or return "" if nothing can."""
-    if ghost.kind is Kind.AWAY:
-        return f"{ghost} returns; no replica with its data is reachable"
-    away = [g for g in k.ghosts if g.kind is Kind.AWAY and _replicates(g, ghost)]
+    if stale.kind is Kind.AWAY:
+        return f"{stale} returns; no replica with its data is reachable"
+    away = [g for g in state.stale_nodes if g.kind is Kind.AWAY and _replicates(g, stale)]
     if away:
-        return f"{away[0]} returns; it may have the only copy of the data of {ghost}"
+        return f"{away[0]} returns; it may have the only copy of the data of {stale}"
     # The member with its name has a new ID, but the old node may be alive until its peers detect a failure.
-    return f"{ghost} is marked as failed" if ghost.seen_alive else ""
+    return f"{stale} is marked as failed" if stale.seen_alive else ""
 
 
 def _replicates(replica: StaleNode, primary: StaleNode) -> bool:
-    return any(peer.primary_id == primary.node_id for peer in replica.told_by.values())
+    return any(peer.primary_id == primary.node_id for peer in replica.entries.values())
 
 
-def _replica_counts(k: ClusterState) -> Mapping[str, int]:
+def _replica_counts(state: ClusterState) -> Mapping[str, int]:
     counts: dict[str, int] = {}
-    for node in k.nodes.values():
+    for node in state.nodes.values():
         if node.primary_id:
             counts[node.primary_id] = counts.get(node.primary_id, 0) + 1
     return counts
 
 
-def _on_undeclared(k: ClusterState, ghost: StaleNode) -> Blocked:
+def _slots_on_undeclared(state: ClusterState, stale: StaleNode) -> Blocked:
     return Blocked(
-        f"slots {k.lost[ghost.node_id]} are on {ghost}, which is not in the spec",
+        f"slots {state.lost[stale.node_id]} are on {stale}, which is not in the spec",
         "Run `pulumi up` to migrate them to the desired shards.",
     )
 
 
-def _setting_to_restore(k: ClusterState, ghost: StaleNode) -> str:
+def _setting_to_restore(state: ClusterState, stale: StaleNode) -> str:
     """Return the setting that would bring back a lost owner with its PVC, or "" if it is already in the spec."""
-    member = ghost.member
-    if member is None or member in k.spec.everybody:
+    member = stale.member
+    if member is None or member in state.spec.everybody:
         return ""
-    return f"`shards: {member.shard + 1}`" if member.shard >= k.spec.shards else f"`replicas: {member.ordinal}`"
+    return f"`shards: {member.shard + 1}`" if member.shard >= state.spec.shards else f"`replicas: {member.ordinal}`"
 
 
-def _no_majority(k: ClusterState, ghost: StaleNode) -> Blocked:
-    gone = sum(1 for node_id in k.lost if k.ghost_of_id[node_id].kind is Kind.GONE)
+def _no_majority(state: ClusterState, stale: StaleNode) -> Blocked:
+    gone = sum(1 for node_id in state.lost if state.ghost_of_id[node_id].kind is Kind.GONE)
     return Blocked(
-        f"{gone} of {len(k.elector_ids)} primaries are permanently gone, so no majority can elect a replacement "
-        f"for {ghost}",
+        f"{gone} of {len(state.voter_ids)} primaries are permanently gone, so no majority can elect a replacement "
+        f"for {stale}",
         "Restore the Pods with their volumes, or set `takeover: {afterSeconds: …}` for the instance to promote the "
         "best replicas without an election. Unreplicated writes are then lost.",
     )
 
 
-def way_back(k: ClusterState) -> str:
+def recovery_hint(state: ClusterState) -> str:
     """Return the start of the remedy for lost data, which `CONSENT` completes. Only PVCs allow recovery."""
-    return "Restore a Pod of the shard with its volume, or set" if k.spec.persistent else "Set"
+    return "Restore a Pod of the shard with its volume, or set" if state.spec.persistent else "Set"
 
 
-def _data_gone(k: ClusterState, ghost: StaleNode) -> Blocked:
-    shard, undeclared = k.shard_of_ghost[ghost.node_id], _setting_to_restore(k, ghost)
+def _data_gone(state: ClusterState, stale: StaleNode) -> Blocked:
+    shard, undeclared = state.shard_of_stale[stale.node_id], _setting_to_restore(state, stale)
     where = "" if undeclared else f"shard {shard}: "
-    remedy = f"Set {undeclared} again to restore it from its volume, or set" if undeclared else way_back(k)
+    remedy = f"Set {undeclared} again to restore it from its volume, or set" if undeclared else recovery_hint(state)
     return Blocked(
-        f"{where}{ghost} and every copy of its data are gone; slots {k.lost[ghost.node_id]} have no owner",
+        f"{where}{stale} and every copy of its data are gone; slots {state.lost[stale.node_id]} have no owner",
         f"{remedy} {CONSENT}",
-        k.spec.shard_members(shard),
+        state.spec.shard_members(shard),
     )

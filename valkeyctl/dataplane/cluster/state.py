@@ -40,40 +40,40 @@ class Kind(Enum):
 class StaleNode:
     """A node that members list in `CLUSTER NODES` but that is not a member that responded.
 
-    `member` is the member that its host name or address points to, if any. `told_by` holds its entry in the node table
+    `member` is the member that its host name or address points to, if any. `entries` holds its entry in the node table
     of each member that knows it.
     """
 
     node_id: str
     kind: Kind
     member: Member | None
-    told_by: Mapping[Member, Peer]
+    entries: Mapping[Member, Peer]
 
     @property
     def host(self) -> str:
         """Return its announced host name, or "" if no member knows one."""
-        return next((peer.host for peer in self.told_by.values() if peer.host), "")
+        return next((peer.host for peer in self.entries.values() if peer.host), "")
 
     @property
     def address(self) -> str:
         """Return its last known address, for messages only."""
-        return next((f"{peer.address}:{peer.port}" for peer in self.told_by.values() if peer.address), "")
+        return next((f"{peer.address}:{peer.port}" for peer in self.entries.values() if peer.address), "")
 
     @property
     def seen_alive(self) -> bool:
         """Return whether any member has a healthy link to it."""
-        return any(_alive(peer) for peer in self.told_by.values())
+        return any(_alive(peer) for peer in self.entries.values())
 
     @property
     def config_epoch(self) -> int:
         """Return the highest config epoch that any member has recorded for it."""
-        return max(peer.config_epoch for peer in self.told_by.values())
+        return max(peer.config_epoch for peer in self.entries.values())
 
     @property
     def claims(self) -> SlotSet:
         """Return the slots that any member attributes to it."""
         bits = 0
-        for peer in self.told_by.values():
+        for peer in self.entries.values():
             bits |= peer.slots.bits
         return SlotSet(bits) if bits else EMPTY
 
@@ -82,7 +82,7 @@ class StaleNode:
         return f"{self.host or self.address or 'a node without an address'} (node {self.node_id[:8]})"
 
 
-def find_ghosts(spec: Spec, view: View) -> tuple[StaleNode, ...]:
+def find_stale_nodes(spec: Spec, view: View) -> tuple[StaleNode, ...]:
     """Return all stale nodes, sorted by ID. Ignores the temporary entries of handshakes."""
     entries: dict[str, dict[Member, Peer]] = defaultdict(dict)
     for member, node in view.nodes.items():
@@ -92,21 +92,21 @@ def find_ghosts(spec: Spec, view: View) -> tuple[StaleNode, ...]:
     return tuple(_classify(spec, view, node_id, entries[node_id]) for node_id in sorted(entries))
 
 
-def _classify(spec: Spec, view: View, node_id: str, told_by: Mapping[Member, Peer]) -> StaleNode:
-    host = next((peer.host for peer in told_by.values() if peer.host), "")
+def _classify(spec: Spec, view: View, node_id: str, entries: Mapping[Member, Peer]) -> StaleNode:
+    host = next((peer.host for peer in entries.values() if peer.host), "")
     member = member_of_host(spec.instance, host) if host.partition(".")[2] in view.domains else None
     if member is None:
-        member = _member_at_address(view, list(told_by.values()))
+        member = _member_at_address(view, list(entries.values()))
     if member is not None and member in view.outcomes:
-        kind = _kind_of_declared(view.outcomes[member], node_id)
+        kind = _kind_of_member(view.outcomes[member], node_id)
     elif member is not None:
-        kind = Kind.GONE if _is_dead(list(told_by.values())) else Kind.UNDECLARED
+        kind = Kind.GONE if _is_dead(list(entries.values())) else Kind.UNDECLARED
     else:
-        kind = _kind_of_nameless(view, list(told_by.values())) if not host else _kind_of_other(list(told_by.values()))
-    return StaleNode(node_id, kind, member, told_by)
+        kind = _kind_of_nameless(view, list(entries.values())) if not host else _kind_of_other(list(entries.values()))
+    return StaleNode(node_id, kind, member, entries)
 
 
-def _kind_of_declared(outcome: Outcome, node_id: str) -> Kind:
+def _kind_of_member(outcome: Outcome, node_id: str) -> Kind:
     """Classify a node that has a member's name. It is gone if that member now reports a different ID."""
     if isinstance(outcome, NodeView):
         return Kind.GONE
@@ -114,7 +114,7 @@ def _kind_of_declared(outcome: Outcome, node_id: str) -> Kind:
     return Kind.GONE if replaced else Kind.AWAY
 
 
-def _kind_of_nameless(view: View, told: Collection[Peer]) -> Kind:
+def _kind_of_nameless(view: View, peers: Collection[Peer]) -> Kind:
     """Classify a node whose host name no member knows.
 
     A host name arrives a few seconds after a MEET, and the slots may arrive slightly earlier. A node that matches no
@@ -122,29 +122,29 @@ def _kind_of_nameless(view: View, told: Collection[Peer]) -> Kind:
     until it responds or is marked as failed. A failed node may be any missing member; if no member is missing, it is a
     former ID of one.
     """
-    if any(peer.slots for peer in told) and not _is_dead(told):
-        return Kind.FOREIGN if any(_alive(peer) for peer in told) else Kind.SILENT
-    if not all(peer.failed or peer.suspect or not peer.address for peer in told):
+    if any(peer.slots for peer in peers) and not _is_dead(peers):
+        return Kind.FOREIGN if any(_alive(peer) for peer in peers) else Kind.SILENT
+    if not all(peer.failed or peer.suspect or not peer.address for peer in peers):
         return Kind.UNNAMED
-    return Kind.AWAY if view.missing and any(peer.address for peer in told) else Kind.GONE
+    return Kind.AWAY if view.missing and any(peer.address for peer in peers) else Kind.GONE
 
 
-def _kind_of_other(told: Collection[Peer]) -> Kind:
+def _kind_of_other(peers: Collection[Peer]) -> Kind:
     """Classify a node with a foreign host name. If it is dead and owns no slots, it is just an old entry."""
-    return Kind.GONE if _is_dead(told) and not any(peer.slots for peer in told) else Kind.FOREIGN
+    return Kind.GONE if _is_dead(peers) and not any(peer.slots for peer in peers) else Kind.FOREIGN
 
 
-def _is_dead(told: Collection[Peer]) -> bool:
-    return all(peer.failed or not peer.address for peer in told)
+def _is_dead(peers: Collection[Peer]) -> bool:
+    return all(peer.failed or not peer.address for peer in peers)
 
 
-def _member_at_address(view: View, told: Iterable[Peer]) -> Member | None:
+def _member_at_address(view: View, peers: Iterable[Peer]) -> Member | None:
     """Return the member that now has the address of a node without a known host name, or None.
 
     A repeated MEET clears the host name in the peer's entry. If the node is then reset, it has a new ID, and the old
     entry never gets its host name back.
     """
-    known = {(peer.address, peer.port) for peer in told if peer.address and not peer.host}
+    known = {(peer.address, peer.port) for peer in peers if peer.address and not peer.host}
     for member, outcome in view.outcomes.items():
         if not isinstance(outcome, Absent) and (outcome.endpoint.address, outcome.endpoint.port) in known:
             return member
@@ -181,11 +181,11 @@ class ClusterState:
     @cached_property
     def draining(self) -> tuple[int, ...]:
         """Return the leaving shards that still own slots or take part in a migration."""
-        owning = {member.shard for member in self.owned} | set(self.shard_of_ghost.values())
+        owning = {member.shard for member in self.owned} | set(self.shard_of_stale.values())
         moving = {
             member.shard
             for member, node in self.view.nodes.items()
-            if (node.role is Role.PRIMARY and (node.is_moving_slots or node.migrating or node.importing))
+            if (node.role is Role.PRIMARY and (node.is_migrating_slots or node.migrating or node.importing))
             or self.has_first_keys(node)
         }
         return tuple(shard for shard in self.spec.leaving_shards if shard in owning or shard in moving)
@@ -204,28 +204,28 @@ class ClusterState:
         return {m: n for m, n in self.view.nodes.items() if m not in self.nodes}
 
     @cached_property
-    def ghosts(self) -> tuple[StaleNode, ...]:
+    def stale_nodes(self) -> tuple[StaleNode, ...]:
         """Return the stale nodes, sorted by ID."""
-        return find_ghosts(self.spec, self.view)
+        return find_stale_nodes(self.spec, self.view)
 
     @cached_property
     def ghost_of_id(self) -> Mapping[str, StaleNode]:
         """Return the stale nodes, keyed by ID."""
-        return {stale.node_id: stale for stale in self.ghosts}
+        return {stale.node_id: stale for stale in self.stale_nodes}
 
     @cached_property
-    def strangers(self) -> tuple[StaleNode, ...]:
+    def foreign_nodes(self) -> tuple[StaleNode, ...]:
         """Return the foreign nodes, which receive the members' gossip."""
-        return tuple(stale for stale in self.ghosts if stale.kind is Kind.FOREIGN)
+        return tuple(stale for stale in self.stale_nodes if stale.kind is Kind.FOREIGN)
 
-    def may_be_back(self, ghost: StaleNode) -> bool:
+    def may_return(self, stale: StaleNode) -> bool:
         """Return whether a stale node may return with its data.
 
         Agents do not know which members are leaving. A failed member outside their spec may still have a PVC, which
         only `pulumi up` can determine.
         """
-        unknown = not self.spec.may_move and ghost.member is not None and ghost.member not in self.spec.everybody
-        return unknown or ghost.kind in (Kind.AWAY, Kind.UNDECLARED)
+        unknown = not self.spec.may_move and stale.member is not None and stale.member not in self.spec.everybody
+        return unknown or stale.kind in (Kind.AWAY, Kind.UNDECLARED)
 
     @cached_property
     def owned(self) -> Mapping[Member, SlotSet]:
@@ -241,7 +241,7 @@ class ClusterState:
         return owned
 
     @cached_property
-    def disputes(self) -> tuple[tuple[NodeView, NodeView, SlotSet], ...]:
+    def conflicts(self) -> tuple[tuple[NodeView, NodeView, SlotSet], ...]:
         """Return the pairs of primaries that claim the same slots and do not know each other, with those slots.
 
         Nodes that know each other resolve such a conflict themselves, by epoch.
@@ -260,7 +260,7 @@ class ClusterState:
     def lost(self) -> Mapping[str, SlotSet]:
         """Return the slots that no reachable primary owns and that are attributed to a stale node, by its ID."""
         taken, lost = union(self.owned.values()).bits, dict[str, SlotSet]()
-        for stale in sorted(self.ghosts, key=lambda g: (g.config_epoch, g.node_id), reverse=True):
+        for stale in sorted(self.stale_nodes, key=lambda g: (g.config_epoch, g.node_id), reverse=True):
             slots = SlotSet(stale.claims.bits & ~taken)
             taken |= slots.bits
             if slots:
@@ -269,19 +269,19 @@ class ClusterState:
 
     @cached_property
     def free(self) -> SlotSet:
-        """Return the slots that are not owned, `lost` or `landing`."""
-        known = union(self.owned.values()) | union(self.lost.values()) | union(self.landing.values())
+        """Return the slots that are not owned, `lost` or `in_handoff`."""
+        known = union(self.owned.values()) | union(self.lost.values()) | union(self.in_handoff.values())
         return SlotSet.all() - known
 
     @cached_property
-    def landing(self) -> Mapping[Member, SlotSet]:
+    def in_handoff(self) -> Mapping[Member, SlotSet]:
         """Return the unclaimed slots whose migration finished during the observation, by target.
 
         The target was observed just before the ownership change and the source just after it, so neither claims them.
         Treating them as free would reassign them while the target serves them.
         """
         claimed = union(node.slots for node in self.view.nodes.values() if node.role is Role.PRIMARY)
-        landing: dict[Member, SlotSet] = {}
+        in_handoff: dict[Member, SlotSet] = {}
         for node in self.view.nodes.values():
             newer = EMPTY
             for job in node.jobs:
@@ -289,15 +289,15 @@ class ClusterState:
                 last, newer = job.slots - newer, newer | job.slots
                 if job.state is JobState.FAILED:
                     continue
-                source_id, target_id = (node.node_id, job.other_id) if job.gives else (job.other_id, node.node_id)
+                source_id, target_id = (node.node_id, job.other_id) if job.is_source else (job.other_id, node.node_id)
                 target = self.view.member_of_id.get(target_id)
                 source_entry = self.view.nodes[target].peers.get(source_id) if target is not None else None
                 if target is not None and source_entry is not None and (slots := (last & source_entry.slots) - claimed):
-                    landing[target] = landing.get(target, EMPTY) | slots
-        return landing
+                    in_handoff[target] = in_handoff.get(target, EMPTY) | slots
+        return in_handoff
 
     @cached_property
-    def shard_of_ghost(self) -> Mapping[str, int]:
+    def shard_of_stale(self) -> Mapping[str, int]:
         """Return the shard of each stale node with lost slots, inferred from its name, its replicas or its slots."""
         return {node_id: self._shard_of(self.ghost_of_id[node_id], slots) for node_id, slots in self.lost.items()}
 
@@ -311,10 +311,10 @@ class ClusterState:
         for member, slots in self.owned.items():
             held[member.shard] |= slots
         for node_id, slots in self.lost.items():
-            held[self.shard_of_ghost[node_id]] |= slots
+            held[self.shard_of_stale[node_id]] |= slots
         for shard, slots in enumerate(self._believed_layout):
             held[shard] |= slots
-        for member, slots in self.landing.items():
+        for member, slots in self.in_handoff.items():
             held[member.shard] |= slots
         for member, node in self.view.nodes.items():
             for job in node.running_jobs:
@@ -332,13 +332,13 @@ class ClusterState:
         It is the spec's layout if that is explicit or needs the fewest migrations, otherwise the nearest balanced
         layout. Leaving shards are included with no slots. With `Spec.slots_stay`, every shard keeps its slots.
         """
-        aim = self._final_layout
+        final = self._final_layout
         if not self.spec.slots_stay:
-            return aim
+            return final
         lost = union(self.lost.values())
         kept = tuple(slots - lost for slots in self.held)
         unassigned = SlotSet.all() - union(kept)
-        return tuple(current | (wanted & unassigned) for current, wanted in zip(kept, aim, strict=True))
+        return tuple(current | (wanted & unassigned) for current, wanted in zip(kept, final, strict=True))
 
     @cached_property
     def _final_layout(self) -> Layout:
@@ -357,7 +357,7 @@ class ClusterState:
         return {slot: shard for shard, slots in enumerate(self.target) for slot in slots}
 
     @cached_property
-    def elector_ids(self) -> frozenset[str]:
+    def voter_ids(self) -> frozenset[str]:
         """Return the IDs of the voters: all primaries with slots, reachable or not."""
         return frozenset({self.nodes[m].node_id for m in self.owned} | set(self.lost))
 
@@ -365,12 +365,12 @@ class ClusterState:
     def majority_possible(self) -> bool:
         """Return whether the voters that responded or may return are a majority."""
         gone = sum(1 for node_id in self.lost if self.ghost_of_id[node_id].kind is Kind.GONE)
-        return len(self.elector_ids) - gone > len(self.elector_ids) // 2
+        return len(self.voter_ids) - gone > len(self.voter_ids) // 2
 
     @cached_property
-    def majority_heard(self) -> bool:
+    def majority_reachable(self) -> bool:
         """Return whether the voters that responded are a majority, so that an election can succeed."""
-        return len(self.owned) > len(self.elector_ids) // 2
+        return len(self.owned) > len(self.voter_ids) // 2
 
     @cached_property
     def takeover_due(self) -> bool:
@@ -380,10 +380,10 @@ class ClusterState:
         a majority, even if all of those return.
         """
         after_s = self.spec.takeover_after_s
-        if after_s is None or self.majority_heard:
+        if after_s is None or self.majority_reachable:
             return False
-        given_up = sum(1 for node_id in self.lost if self._is_given_up(self.ghost_of_id[node_id], after_s))
-        return len(self.elector_ids) - given_up <= len(self.elector_ids) // 2
+        abandoned = sum(1 for node_id in self.lost if self._is_abandoned(self.ghost_of_id[node_id], after_s))
+        return len(self.voter_ids) - abandoned <= len(self.voter_ids) // 2
 
     def silent_for(self, member: Member, at_least_s: float) -> bool:
         """Return whether the member has been absent or unreachable for at least `at_least_s` seconds.
@@ -394,18 +394,18 @@ class ClusterState:
         is_loading = isinstance(outcome, Unreachable) and outcome.why is Why.LOADING
         return outcome is not None and not is_loading and outcome.for_s >= at_least_s
 
-    def _is_given_up(self, ghost: StaleNode, after_s: float) -> bool:
-        if ghost.kind is Kind.GONE:
+    def _is_abandoned(self, stale: StaleNode, after_s: float) -> bool:
+        if stale.kind is Kind.GONE:
             return True
-        if ghost.kind is not Kind.AWAY or ghost.seen_alive:
+        if stale.kind is not Kind.AWAY or stale.seen_alive:
             return False
-        if ghost.member is not None:
-            return self.silent_for(ghost.member, after_s)
+        if stale.member is not None:
+            return self.silent_for(stale.member, after_s)
         # Its host name is unknown, so it may be any of the missing members.
         return all(self.silent_for(member, after_s) for member in self.view.missing)
 
     @cached_property
-    def empty_throughout(self) -> bool:
+    def all_empty(self) -> bool:
         """Return whether no reachable member owns a slot, knows a slot owner or holds a key.
 
         That is the case before the cluster is first formed and after all data has been lost.
@@ -422,7 +422,7 @@ class ClusterState:
     @cached_property
     def unheard(self) -> tuple[Member, ...]:
         """Return the missing members that no node knows, so that their slots and data are unknown."""
-        known_away = {stale.member for stale in self.ghosts if stale.kind is Kind.AWAY}
+        known_away = {stale.member for stale in self.stale_nodes if stale.kind is Kind.AWAY}
         return tuple(member for member in self.view.missing if member not in known_away)
 
     @cached_property
@@ -488,11 +488,11 @@ class ClusterState:
                     free -= slots
         return tuple(believed)
 
-    def _shard_of(self, ghost: StaleNode, slots: SlotSet) -> int:
+    def _shard_of(self, stale: StaleNode, slots: SlotSet) -> int:
         known = {*range(self.spec.shards), *self.spec.leaving_shards}
-        if ghost.member is not None and ghost.member.shard in known:
-            return ghost.member.shard
-        replicas = [m for m, n in self.view.nodes.items() if n.primary_id == ghost.node_id]
+        if stale.member is not None and stale.member.shard in known:
+            return stale.member.shard
+        replicas = [m for m, n in self.view.nodes.items() if n.primary_id == stale.node_id]
         if replicas:
             return min(replicas).shard
         return max(range(self.spec.shards), key=lambda s: len(self.spec.layout[s] & slots))

@@ -9,7 +9,7 @@ import pytest
 
 from tests.unit.dataplane.cluster.test_properties import finish
 from tests.unit.dataplane.cluster.views import absent, change, formed
-from valkeyctl.dataplane.cluster.capacity import Crowded, crowded, fits_anyway, refusal, warning
+from valkeyctl.dataplane.cluster.capacity import Crowded, crowded, fits_without_counting, refusal, warning
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.info import Memory, memory_of
@@ -80,7 +80,7 @@ def test_keys_need_no_counting_where_all_of_a_giver_would_fit(
 ) -> None:
     """The worst case: all keys of the shard that goes are in one slot."""
     seen = view(part)
-    assert fits_anyway(ClusterState(THREE, seen), settings) is fits
+    assert fits_without_counting(ClusterState(THREE, seen), settings) is fits
     in_one_slot = {next(iter(FOUR.layout[3])): len(FOUR.layout[3])}
     assert (found(THREE, seen, in_one_slot, settings) == ()) is fits
 

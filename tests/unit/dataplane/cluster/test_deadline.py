@@ -136,7 +136,7 @@ class Slow:
 def test_a_long_move_ends_well_and_one_that_stands_still_does_not(
     clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rebalance, "MOST_KEYS_AT_ONCE", 1)
+    monkeypatch.setattr(rebalance, "MAX_KEYS_PER_JOB", 1)
     world = formed(THREE, writes=20)
     world.become(target(4, 1, THREE.layout))
     slow = Slow(world, clock, monkeypatch)

@@ -62,7 +62,7 @@ def test_beside_a_stranger_nobody_is_given_free_slots() -> None:
     "entangled",
     [
         {"migrating": {5: EMPTY.node_id}},
-        {"jobs": (Job("j", gives=True, other_id=EMPTY.node_id, slots=SlotSet.of([5]), state=JobState.RUNNING),)},
+        {"jobs": (Job("j", is_source=True, other_id=EMPTY.node_id, slots=SlotSet.of([5]), state=JobState.RUNNING),)},
     ],
 )
 def test_a_stranger_that_is_being_given_slots_may_have_keys(entangled: dict[str, object]) -> None:

@@ -37,7 +37,7 @@ def actions(spec: Spec, view: View) -> tuple[Action, ...]:
     return what.actions
 
 
-def givers(done: tuple[Action, ...]) -> set[Member]:
+def sources(done: tuple[Action, ...]) -> set[Member]:
     return {step.member for step in done if isinstance(step, Move)}
 
 
@@ -46,7 +46,7 @@ def givers(done: tuple[Action, ...]) -> set[Member]:
 def test_nobody_takes_slots_of_a_giver_that_it_has_not_heard(lacks: str, since_9: bool) -> None:  # noqa: FBT001
     """To such a server nobody owns the slot, and it turns keys and clients away; or its own claim may be the older."""
     spec, view = ready(since_9=since_9)
-    assert givers(actions(spec, view)) == {GIVER, OTHER, Member(2, 0)}
+    assert sources(actions(spec, view)) == {GIVER, OTHER, Member(2, 0)}
 
     def unheard(peer: Peer) -> Peer:
         if lacks == "the epoch":
@@ -55,7 +55,7 @@ def test_nobody_takes_slots_of_a_giver_that_it_has_not_heard(lacks: str, since_9
 
     late = change_peers(view, view.nodes[GIVER].node_id, [TAKER], unheard)
     done = actions(spec, late)
-    assert givers(done) == {OTHER, Member(2, 0)}, "others give what it knows to be theirs"
+    assert sources(done) == {OTHER, Member(2, 0)}, "others give what it knows to be theirs"
     assert Remind(GIVER, TAKER) in done
 
 
@@ -66,5 +66,5 @@ def test_nobody_gives_slots_away_whose_epoch_another_one_has() -> None:
     newest = max(one, other, key=lambda node: node.node_id)
     gives_way = min(one, other, key=lambda node: node.node_id)
     done = actions(spec, change(view, OTHER, config_epoch=one.config_epoch))
-    assert givers(done) == {Member(2, 0)}
+    assert sources(done) == {Member(2, 0)}
     assert [step for step in done if isinstance(step, Remind)] == [Remind(newest.member, gives_way.member)]

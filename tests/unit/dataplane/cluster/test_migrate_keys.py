@@ -11,7 +11,7 @@ import pytest
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Command, Reply
-from valkeyctl.dataplane.cluster.migrate import LONG_S, SHORT_S, _Sender, refuse_large
+from valkeyctl.dataplane.cluster.migrate import FAST_BATCH_S, SLOW_BATCH_S, _Sender, check_key_sizes
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.slots import SlotSet
 
@@ -43,7 +43,7 @@ def test_a_long_way_to_the_server_does_not_keep_batches_small() -> None:
         del left[: len(command) - command.index("KEYS") - 1]
         return b"OK"
 
-    far: Any = Far(answer, way_s=(SHORT_S + LONG_S) / 2)
+    far: Any = Far(answer, way_s=(FAST_BATCH_S + SLOW_BATCH_S) / 2)
     assert _Sender(far, ("MIGRATE",), 1000).send(SlotSet.of([7]), time.monotonic() + 60) == SlotSet.of([7])
     assert len(far.asked) < 15
 
@@ -68,7 +68,7 @@ def test_a_key_is_large_by_more_than_a_few_of_its_elements(surely: int) -> None:
     far: Any = Far(answer)
     if surely > 100 * MB:
         with pytest.raises(errors.ErrorReply, match="slot 3 has a key of about 200 MB"):
-            refuse_large(far, range(1000))
+            check_key_sizes(far, range(1000))
     else:
-        refuse_large(far, range(1000))
+        check_key_sizes(far, range(1000))
     assert len(far.asked) == 4, "each question crosses the way to the server"

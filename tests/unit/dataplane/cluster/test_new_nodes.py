@@ -7,12 +7,12 @@ import pytest
 from tests.unit.dataplane.cluster.views import S00, S01, S10, SPEC, change, change_peers, formed
 from valkeyctl.dataplane.cluster import shards as module
 from valkeyctl.dataplane.cluster.plan import plan
-from valkeyctl.dataplane.cluster.shards import NewNodeTracker, pings_take_s
+from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.plan import Done, Round
 from valkeyctl.dataplane.view import View
 
-TAKE_S = pings_take_s(SPEC)
+TAKE_S = ping_cycle_s(SPEC)
 
 
 @pytest.fixture
@@ -22,8 +22,8 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     return now
 
 
-def lacked(view: View) -> set[Member]:
-    return {member for member, node in view.nodes.items() if node.lacked}
+def recently_unknown(view: View) -> set[Member]:
+    return {member for member, node in view.nodes.items() if node.recently_unknown}
 
 
 @pytest.mark.parametrize("member", [S00, S01])
@@ -31,14 +31,14 @@ def test_who_was_lacked_has_to_stay_known(clock: list[float], member: Member) ->
     right = formed().view()
     wrong = change_peers(right, right.nodes[member].node_id, [S10], lambda _peer: None)
     run = NewNodeTracker(TAKE_S)
-    assert lacked(View(run.mark(wrong.outcomes))) == {member}
+    assert recently_unknown(View(run.mark(wrong.outcomes))) == {member}
     clock[0] += TAKE_S - 0.1
     known_again = View(run.mark(right.outcomes))
-    assert lacked(known_again) == {member}
+    assert recently_unknown(known_again) == {member}
     assert isinstance(plan(SPEC, known_again), Round)
-    assert lacked(View(run.mark(wrong.outcomes))) == {member}
+    assert recently_unknown(View(run.mark(wrong.outcomes))) == {member}
     clock[0] += TAKE_S - 0.1
-    assert lacked(View(run.mark(right.outcomes))) == {member}
+    assert recently_unknown(View(run.mark(right.outcomes))) == {member}
     clock[0] += 0.2
     assert plan(SPEC, View(run.mark(right.outcomes))) == Done()
 
@@ -55,4 +55,4 @@ def test_who_is_being_introduced_is_lacked_by_nobody(clock: list[float]) -> None
     run = NewNodeTracker(TAKE_S)
     run.mark(change(right, S01, peers={}).outcomes)
     some = dict(list(right.nodes[S01].peers.items())[:2])
-    assert not lacked(View(run.mark(change(right, S01, peers=some).outcomes)))
+    assert not recently_unknown(View(run.mark(change(right, S01, peers=some).outcomes)))

@@ -186,11 +186,11 @@ def test_slots_that_came_back_long_ago_arent_on_their_way() -> None:
     owner, other = Member(0, 0), Member(1, 0)
     gone = SlotSet.span(0, 9)
     world.at(owner).slots -= gone
-    there = Job("1", gives=True, other_id=world.at(other).node_id, slots=gone, state=JobState.DONE)
-    back = Job("2", gives=False, other_id=world.at(other).node_id, slots=gone, state=JobState.DONE)
+    there = Job("1", is_source=True, other_id=world.at(other).node_id, slots=gone, state=JobState.DONE)
+    back = Job("2", is_source=False, other_id=world.at(other).node_id, slots=gone, state=JobState.DONE)
     view = change(world.view(), owner, jobs=(back, there))
-    there_there = replace(there, gives=False, other_id=world.at(owner).node_id)
-    view = change(view, other, jobs=(replace(back, gives=True, other_id=world.at(owner).node_id), there_there))
+    there_there = replace(there, is_source=False, other_id=world.at(owner).node_id)
+    view = change(view, other, jobs=(replace(back, is_source=True, other_id=world.at(owner).node_id), there_there))
     what = plan(world.spec, view)
     assert isinstance(what, Round)
     assert [step.slots for step in what.actions if isinstance(step, AssignSlots)] == [gone]

@@ -13,7 +13,7 @@ from tests.unit.dataplane.cluster.views import S00, endpoint
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Command, Reply, Session
 from valkeyctl.dataplane.cluster import parse
-from valkeyctl.dataplane.cluster.observe import _ask, _refuse_another
+from valkeyctl.dataplane.cluster.observe import _check_identity, _query_node
 from valkeyctl.dataplane.slots import SlotSet
 from valkeyctl.dataplane.view import JobState, NodeView
 
@@ -25,7 +25,7 @@ class Giver:
 
     def __init__(self, ends_after: int) -> None:
         self.endpoint = endpoint(S00, "10.0.0.1")
-        self.moves_atomically = False
+        self.supports_atomic_migration = False
         self._left = ends_after
 
     def ask(self, commands: Sequence[Command]) -> list[Reply]:
@@ -33,7 +33,7 @@ class Giver:
 
     def _answer(self, command: Command) -> Reply:
         ended, self._left = self._left <= 0, self._left - 1
-        if command == parse.WHO:
+        if command == parse.CLUSTER_NODES:
             slots = "100-199" if ended else "0-199"
             return f"{A} 10.0.0.1:6379@16379 myself,master - 0 0 3 connected {slots}\n".encode()
         if command == parse.JOBS:
@@ -52,13 +52,13 @@ def test_another_member_that_has_the_address_now_is_not_taken_for_this_one(host:
     nodes = f"{B} 10.0.0.2:6379@16379,t-s0-1.x master - 0 0 1 connected\n{A} {own} myself,master - 0 0 3 connected\n"
     assert parse.own_host(nodes.encode()) == host
     with pytest.raises(errors.ConnectFailed, match="now belongs to s1-0") if is_other else nullcontext():
-        _refuse_another(endpoint(S00, "10.0.0.1"), host)
+        _check_identity(endpoint(S00, "10.0.0.1"), host)
 
 
 @pytest.mark.parametrize("ends_after", range(9))
 def test_slots_whose_move_has_ended_are_not_with_the_giver_any_more(ends_after: int) -> None:
     """They would be asked to be moved again, which the server refuses."""
-    seen = _ask(cast("Session", Giver(ends_after)), with_timeout=False)
+    seen = _query_node(cast("Session", Giver(ends_after)), with_timeout=False)
     assert isinstance(seen, NodeView)
     (job,) = seen.jobs
     assert job.state is JobState.RUNNING or not seen.slots & GIVEN

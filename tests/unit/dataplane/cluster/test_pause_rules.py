@@ -22,7 +22,7 @@ from tests.unit.dataplane.cluster.views import (
 )
 from valkeyctl.dataplane.cluster.pause import in_sync_with_primary, plan_pause, serving_primaries
 from valkeyctl.dataplane.cluster.plan import Plan
-from valkeyctl.dataplane.info import disk_trouble, kept_trouble, log_trouble
+from valkeyctl.dataplane.info import aof_problem, disk_trouble, persistence_problem
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.plan import Done, Round
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
@@ -109,7 +109,7 @@ def test_a_disk_that_takes_nothing_is_told_of(info: str, told: str) -> None:
     facts = dict(word.split(":") for word in info.split())
     assert disk_trouble(facts) == told
     assert disk_trouble(facts, snapshots=False) == ("" if "RDB" in told else told)
-    assert kept_trouble(facts) == ("" if "RDB" in told and "aof_enabled:1" in info else told)
+    assert persistence_problem(facts) == ("" if "RDB" in told and "aof_enabled:1" in info else told)
 
 
 STILL = "an AOF rewrite is in progress"
@@ -127,4 +127,4 @@ STILL = "an AOF rewrite is in progress"
     ],
 )
 def test_a_log_that_has_not_all_yet_is_told_of(info: str, told: str) -> None:
-    assert log_trouble(dict(word.split(":") for word in info.split())) == told
+    assert aof_problem(dict(word.split(":") for word in info.split())) == told

@@ -30,8 +30,8 @@ from valkeyctl.dataplane.view import Job, JobState, Phase, Role, View
 def few_pieces() -> Iterator[None]:
     """The model's clusters have few keys: pieces by keys are small here, those by slots large."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(rebalance, "MOST_OPEN", 1000)
-        patch.setattr(rebalance, "MOST_KEYS_AT_ONCE", 3)
+        patch.setattr(rebalance, "MAX_OPEN_SLOTS", 1000)
+        patch.setattr(rebalance, "MAX_KEYS_PER_JOB", 3)
         yield
 
 
@@ -208,7 +208,7 @@ def test_slots_that_are_still_on_their_way_to_a_lost_server_are_not_begun_again(
         world.settle()
     giver, slots = moves[0].member, moves[0].slots
     for lost in (slots.lowest(9), slots):
-        job = Job("1", gives=True, other_id="lost", slots=lost, state=JobState.RUNNING)
+        job = Job("1", is_source=True, other_id="lost", slots=lost, state=JobState.RUNNING)
         seen = begun(world.spec, change(world.view(), giver, jobs=(job,)))
         assert union(step.slots for step in seen if step.member == giver) == slots - lost
 
@@ -260,14 +260,14 @@ def test_no_more_shards_give_at_a_time_than_declared(*, since_9: bool) -> None:
     before = planned_layout(3)
     world = formed(target(3, 0, before), since_9=since_9)
     world.become(target(4, 0, before, migration=Migration(max_parallel=1)))
-    givers: list[set[Member]] = []
+    sources: list[set[Member]] = []
     while isinstance(what := plan(world.spec, world.view()), Round):
-        givers.append({step.member for step in what.actions if isinstance(step, MoveKeys | MigrateSlots)})
+        sources.append({step.member for step in what.actions if isinstance(step, MoveKeys | MigrateSlots)})
         advance(world, what)
         world.settle()
     assert_there(world)
-    assert max(map(len, givers)) == 1
-    assert len(set[Member]().union(*givers)) == 3, "each in its turn"
+    assert max(map(len, sources)) == 1
+    assert len(set[Member]().union(*sources)) == 3, "each in its turn"
 
 
 def test_a_large_cluster_grows_by_the_fewest_moves() -> None:

@@ -161,8 +161,8 @@ def test_large_values_are_moved_in_pieces_too() -> None:
 
 def test_the_same_piece_is_asked_for_again_while_clients_write(monkeypatch: pytest.MonkeyPatch) -> None:
     """What fails is counted by its step."""
-    monkeypatch.setattr(rebalance, "MOST_KEYS_AT_ONCE", 1000)
-    monkeypatch.setattr(rebalance, "MOST_OPEN_KEYS", 100)
+    monkeypatch.setattr(rebalance, "MAX_KEYS_PER_JOB", 1000)
+    monkeypatch.setattr(rebalance, "MAX_OPEN_KEYS", 100)
     declared = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
     view = formed().view()
     for spec in (declared, replace(declared, migration=Migration(method="keys"))):

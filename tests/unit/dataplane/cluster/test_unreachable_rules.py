@@ -56,7 +56,7 @@ def test_another_ordinal_is_primary_where_the_first_never_comes() -> None:
     assert AssignSlots(S01, SPEC.layout[0]) in steps
 
 
-@pytest.mark.parametrize("why", [Why.NO_ANSWER, Why.CONNECT_FAILED, Why.LOADING, Why.NOT_UNDERSTOOD, Why.ERROR_REPLY])
+@pytest.mark.parametrize("why", [Why.NO_ANSWER, Why.CONNECT_FAILED, Why.LOADING, Why.INVALID_REPLY, Why.ERROR_REPLY])
 def test_an_unreachable_member_is_waited_for_and_neither_forgotten_nor_replaced(why: Why) -> None:
     for member in (S00, S01):
         told = views.waits(SPEC, views.unreachable(formed().view(), member, why))

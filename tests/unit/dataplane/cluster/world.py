@@ -391,7 +391,7 @@ class World:
         _ensure(not giver.migrating and not taker.importing, "the server refuses while slots are open")
         _ensure(not any(job.slots & slots for job in giver.jobs if job.state is JobState.RUNNING), "not twice")
         giver.jobs.append(
-            Job(str(next(self._ids)), gives=True, other_id=taker.node_id, slots=slots, state=JobState.RUNNING)
+            Job(str(next(self._ids)), is_source=True, other_id=taker.node_id, slots=slots, state=JobState.RUNNING)
         )
 
     def _end_jobs(self, giver: Node, state: JobState) -> None:

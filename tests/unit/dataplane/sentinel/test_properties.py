@@ -94,7 +94,7 @@ def test_any_part_of_any_plan_is_safe_and_the_goal_is_reached(world: World, data
             world.spec.quorum,
             world.spec.parameters,
         )
-        assert not watch.strangers
+        assert not watch.foreign_nodes
         assert not watch.lost
 
 

@@ -39,7 +39,7 @@ def stale(world: World, *ordinals: int) -> World:
     for ordinal in ordinals:
         watch = world.sentinels[ordinal]
         assert watch is not None
-        watch.strangers, watch.lost = {"gone"}, {"lost"}
+        watch.foreign_nodes, watch.lost = {"gone"}, {"lost"}
     return world
 
 
@@ -82,7 +82,7 @@ def test_who_is_gone_is_forgotten_also_where_they_are_too_many_for_a_quorum() ->
     for ordinal in range(3):
         watch = world.sentinels[ordinal]
         assert watch is not None
-        watch.strangers = {"gone-1", "gone-2", "gone-3"}
+        watch.foreign_nodes = {"gone-1", "gone-2", "gone-3"}
     assert not any(told.reaches_quorum for told in world.view().sentinels.values())
     (step,) = actions(world)
     assert isinstance(step, steps.Reset)

@@ -101,7 +101,7 @@ def test_the_quorum_is_changed_when_it_suits_those_who_are_known(
         assert watch is not None
         watch.quorum = old
         watch.others = set(range(min(known + 1, count))) - {ordinal}
-        watch.strangers = {f"gone-{number}" for number in range(known - len(watch.others))}
+        watch.foreign_nodes = {f"gone-{number}" for number in range(known - len(watch.others))}
     world.spec = replace(world.spec, quorum=new)
     at_first = [step for step in actions(world) if step.member == sentinel(0)]
     assert (steps.SetQuorum(sentinel(0), NAME, new) in at_first) is now

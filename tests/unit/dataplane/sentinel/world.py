@@ -63,7 +63,7 @@ class Watch:
         at: The address of the monitored primary.
         others: Ordinals of the other known Sentinels.
         replicas: The priority of each known replica, by ordinal.
-        strangers: Host names of known Sentinels that no longer exist.
+        foreign_nodes: Host names of known Sentinels that no longer exist.
         lost: Host names of known replicas that no longer exist.
         asks_every_ms: The interval at which the Sentinel polls `INFO`.
     """
@@ -74,7 +74,7 @@ class Watch:
     parameters: Parameters = DEFAULTS
     others: set[int] = field(default_factory=set[int])
     replicas: dict[int, int] = field(default_factory=dict[int, int])
-    strangers: set[str] = field(default_factory=set[str])
+    foreign_nodes: set[str] = field(default_factory=set[str])
     lost: set[str] = field(default_factory=set[str])
     asks_every_ms: int = 10_000
 
@@ -132,7 +132,7 @@ class World:
                 watch.parameters = parameters
             case steps.SetQuorum(quorum=quorum):
                 assert watch is not None
-                known = len(watch.others) + len(watch.strangers) + 1
+                known = len(watch.others) + len(watch.foreign_nodes) + 1
                 assert quorum <= max(known, watch.quorum), "a quorum of Sentinels that it doesn't know can't be reached"
                 watch.quorum = quorum
             case steps.Reset():
@@ -144,7 +144,7 @@ class World:
                     assert peer.at == primary_address, "nobody is reset while one is astray"
                     if other != ordinal:
                         assert peer.others >= set(declared) - {other}, "one at a time: this one still learns"
-                watch.others, watch.replicas, watch.strangers, watch.lost = set(), {}, set(), set()
+                watch.others, watch.replicas, watch.foreign_nodes, watch.lost = set(), {}, set(), set()
             case steps.SetPriority(priority=priority):
                 assert (priority == 0) == (self.spec.priority(step.member) == 0), "there is somebody to fail over to"
                 self.servers[ordinal].priority = priority
@@ -223,7 +223,7 @@ class World:
         others = [KnownSentinel(id_of(o), Address(f"10.1.0.{o}", 26379)) for o in sorted(watch.others)]
         others += [
             KnownSentinel(name.rjust(40, "f"), Address(name, 26379), down=True, heard_ms=60_000)
-            for name in sorted(watch.strangers)
+            for name in sorted(watch.foreign_nodes)
         ]
         replicas = [KnownReplica(address(o), f"run-{o}", p, 10) for o, p in sorted(watch.replicas.items())]
         replicas += [
@@ -236,7 +236,7 @@ class World:
             monitored=Monitored(watch.at, watch.quorum, watch.epoch, watch.parameters),
             others=tuple(others),
             replicas=tuple(replicas),
-            reaches_quorum=usable >= watch.quorum and usable > (usable + len(watch.strangers)) // 2,
+            reaches_quorum=usable >= watch.quorum and usable > (usable + len(watch.foreign_nodes)) // 2,
         )
 
     def _server_view(self, ordinal: int) -> ServerView:
