@@ -17,14 +17,13 @@ from tests.integration.operations.test_pause import prepare, scale, takes_writes
 from tests.integration.providers.test_slots import REPLICAS, SHARDS, Scene, running
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.model import Member
-from valkeyctl.operations import pause
-from valkeyctl.operations import paused as resting
-from valkeyctl.providers.slots import SlotAssignmentProvider
+from valkeyctl.operations import pause, update
+from valkeyctl.providers.assignment import SlotAssignmentProvider
 
 #: The functions that write to the servers or to Kubernetes, by module. StatefulSet scaling is counted separately.
 WRITES = {
     pause: ("tell_paused", "write_status", "tell_settings", "hold_writes", "release_writes"),
-    resting: ("write_status", "write_declared"),
+    update: ("write_status", "write_desired_state"),
 }
 
 

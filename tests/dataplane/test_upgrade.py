@@ -31,7 +31,7 @@ def may_be_taken_back(stage: Stage, *, volumes: bool) -> bool:
 def test_an_upgrade_that_is_killed_after_each_step_is_finished_and_loses_nothing(
     fake: FakeApi, monkeypatch: pytest.MonkeyPatch, *, volumes: bool
 ) -> None:
-    killer, keep, taken = Killer(), ProgressReporter.keep, list[str]()
+    killer, keep, taken = Killer(), ProgressReporter.record_steps, list[str]()
 
     def keep_as_a_step(account: ProgressReporter, steps: Sequence[CompletedStep]) -> None:
         keep(account, steps)
@@ -41,7 +41,7 @@ def test_an_upgrade_that_is_killed_after_each_step_is_finished_and_loses_nothing
 
     for stage in stages(fake, SHARDS, 1, "8.1", volumes=volumes):
         keys, layout = fill(stage.fleet), stage.outs["layout"]
-        monkeypatch.setattr(ProgressReporter, "keep", keep_as_a_step)
+        monkeypatch.setattr(ProgressReporter, "record_steps", keep_as_a_step)
         declare_newer(stage, SHARDS)
         up = partial(stage.update, workload_revision=NEW, version="9.1.2", persistent=volumes)
         with Writer(stage.fleet) as writer:

@@ -42,11 +42,10 @@ from valkeyctl.kube.discovery import Directory
 from valkeyctl.kube.errors import DesiredStateError
 from valkeyctl.kube.pods import pod_facts
 from valkeyctl.kube.status import read_status, write_status
-from valkeyctl.operations.drift import LiveCluster, present, sizes_of
+from valkeyctl.operations.drift import LiveCluster, LiveGroup, present, sizes_of, standing
 from valkeyctl.operations.pod_wait import put_back_labels
 from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import Place
-from valkeyctl.operations.replication.drift import LiveGroup, standing
 from valkeyctl.operations.rollout_plan import serving_primary
 from valkeyctl.operations.session import api_of, hold_for_up
 from valkeyctl.operations.switchover import FailoverMode, informed_of

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import zip_longest
 
-from valkeyctl.dataplane.cluster.capacity import LIMIT, Crowded, refusal, warning
 from valkeyctl.dataplane.info import numbers_of
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.progress import Weight
+from valkeyctl.dataplane.progress import Weight, amount
 from valkeyctl.dataplane.slots import EMPTY, Layout, SlotSet, moved
 from valkeyctl.kube.desired_state import layout_of
 from valkeyctl.kube.labels import FAILOVER, REPLICA
@@ -17,7 +17,7 @@ from valkeyctl.operations.props import Props, is_unknown, settings_of
 # Changes to the topology, the version and the directives.
 
 NO_LIMIT = 0
-REFUSES = "noeviction"
+DEFAULT_EVICTION_POLICY = "noeviction"
 """Valkey's default `maxmemory-policy`."""
 _MAX_LISTED = 8
 _VERSION_DEPENDENT_DIRECTIVE = "shutdown-on-sigterm"
@@ -31,8 +31,8 @@ _SENTINEL_CONFIG_KEYS = {
 }
 """The Sentinel monitoring parameters: property name to stack config key."""
 _TOPOLOGY_CHANGE_EFFECTS = {
-    (REPLICA, FAILOVER): "Sentinels watch it from then on",
-    (FAILOVER, REPLICA): "no Sentinel watches it any more; clients that ask them have to use the Service `-rw`",
+    (REPLICA, FAILOVER): "Sentinels start monitoring it",
+    (FAILOVER, REPLICA): "Sentinels stop monitoring it, so Sentinel clients must use the `-rw` Service",
 }
 """The in-place topology changes, as (from, to), and their effect on clients."""
 
@@ -50,7 +50,7 @@ def foretell(olds: Props, news: Props) -> Iterator[str]:
         yield from filter(None, (describe(olds, news) for describe in describers))
 
 
-def foretell_settings(olds: Props, news: Props) -> Iterator[str]:
+def describe_config_changes(olds: Props, news: Props) -> Iterator[str]:
     """Yield preview lines for the directives that are applied live and for those that need a Pod replacement.
 
     Takes the properties of a `SlotAssignment` or `PrimaryAssignment`. Yields nothing if the instance is paused before
@@ -64,21 +64,21 @@ def foretell_settings(olds: Props, news: Props) -> Iterator[str]:
     changed = sorted(name for name in old.keys() | new.keys() if old.get(name) != new.get(name))
     # A removed directive is classified by the old properties.
     live = {name for name in changed if name in ((after if name in new else before).get("live") or {})}
-    entry = [
-        f"{name} {new[name]!r}" if name in new else f"{name} back to the server's default"
+    live_changes = [
+        f"{name} {new[name]!r}" if name in new else f"{name} (reset to the default)"
         for name in changed
         if name in live and name != _VERSION_DEPENDENT_DIRECTIVE
     ]
-    if entry:
+    if live_changes:
         # A directive of a newer version, or more memory than the running Pod allows, waits for the new Pod (ADR 0019).
         has_rollout = olds.get("workload_revision") != news.get("workload_revision")
         later = ", or with the new Pods" if has_rollout else ""
-        yield f"apply live{later}: {_join_truncated(entry)}"
+        yield f"apply live{later}: {_join_truncated(live_changes)}"
     if restart_names := [name for name in changed if name not in live]:
         yield f"replace Pods to change {_join_truncated(restart_names)}"
 
 
-def foretell_sentinels(olds: Props, news: Props) -> Iterator[str]:
+def describe_sentinel_changes(olds: Props, news: Props) -> Iterator[str]:
     """Yield a preview line for changed Sentinel monitoring parameters, named as in the stack config.
 
     Takes the properties of a `PrimaryAssignment`. Yields nothing if the instance is paused before or after. `Preflight`
@@ -89,10 +89,10 @@ def foretell_sentinels(olds: Props, news: Props) -> Iterator[str]:
         return
     numbers = ((config_key, before.get(key), after.get(key)) for key, config_key in _SENTINEL_CONFIG_KEYS.items())
     changed = [
-        f"{config_key} {int(new)} ({int(old)} before)" for config_key, old, new in numbers if old and new and old != new
+        f"{config_key} {int(old)} -> {int(new)}" for config_key, old, new in numbers if old and new and old != new
     ]
     if changed:
-        yield f"have the Sentinels watch by {', '.join(changed)}"
+        yield f"reconfigure the Sentinels: {', '.join(changed)}"
 
 
 def _join_truncated(names: Sequence[str]) -> str:
@@ -104,7 +104,11 @@ def _join_truncated(names: Sequence[str]) -> str:
 def _describe_topology_change(olds: Props, news: Props) -> str:
     old, new = str(olds.get("architecture")), str(news.get("architecture"))
     effect = _TOPOLOGY_CHANGE_EFFECTS.get((old, new))
-    return f"go from `{old}` to `{new}`, with data, volumes and Services: {effect}" if effect else ""
+    return (
+        f"change the architecture from `{old}` to `{new}`, keeping the data, volumes and Services: {effect}"
+        if effect
+        else ""
+    )
 
 
 def _describe_version_change(olds: Props, news: Props) -> str:
@@ -114,9 +118,9 @@ def _describe_version_change(olds: Props, news: Props) -> str:
     if before is None or after is None or old == new:
         return ""
     if after <= before:
-        return f"go from Valkey {old} to {new}"
+        return f"change Valkey from {old} to {new}"
     subject = "a server" if news.get("storage") is not None else "a primary"
-    return f"upgrade from Valkey {old} to {new}, with the data: there is no way back once {subject} runs it"
+    return f"upgrade Valkey from {old} to {new}, keeping the data: no rollback once {subject} runs it"
 
 
 def _describe_removed_shards(olds: Props, news: Props) -> str:
@@ -125,8 +129,8 @@ def _describe_removed_shards(olds: Props, news: Props) -> str:
     if old is None or new is None or is_unknown([old, new]) or int(new) >= int(old):
         return ""
     leaving = _join_truncated([f"s{shard}" for shard in range(int(new), int(old))])
-    volumes = "; volumes stay or go by `reclaimPolicy`" if news.get("storage") else ""
-    return f"delete the Pods of {leaving}, last of all, when they have no slot and no key any more{volumes}"
+    volumes = "; `reclaimPolicy` decides whether their PVCs are kept" if news.get("storage") else ""
+    return f"delete the Pods of {leaving} after all their slots and keys have migrated{volumes}"
 
 
 def _describe_memory_decrease(olds: Props, news: Props) -> str:
@@ -140,10 +144,10 @@ def _describe_memory_decrease(olds: Props, news: Props) -> str:
     old, new = int(before.get("maxmemory", NO_LIMIT)), int(after["maxmemory"])
     if new == NO_LIMIT or (old != NO_LIMIT and new >= old):
         return ""
-    policy = str(after.get("maxmemory-policy") or REFUSES)
-    effect = "refuses writes" if policy == REFUSES else f"deletes keys at once, by {policy}, until it holds no more"
-    hint = "; add shards first, and lower it after that" if _has_more_shards(olds, news) else ""
-    return f"lower maxmemory to {new} bytes ({old or 'no limit'} before): a server that holds more {effect}{hint}"
+    policy = str(after.get("maxmemory-policy") or DEFAULT_EVICTION_POLICY)
+    effect = "rejects writes" if policy == DEFAULT_EVICTION_POLICY else f"evicts keys immediately ({policy})"
+    hint = "; add the shards first, and lower it in a later update" if _has_more_shards(olds, news) else ""
+    return f"lower maxmemory from {old or 'no limit'} to {new} bytes: a server above the new limit {effect}{hint}"
 
 
 def _has_more_shards(olds: Props, news: Props) -> bool:
@@ -164,14 +168,12 @@ def _describe_added_replicas(olds: Props, news: Props) -> str:
     ]
     if not added:
         return ""
-    subject = "each" if len(added) > 1 else "it"
-    return f"add {_join_truncated([str(member) for member in added])}: {subject} copies all that its primary has"
+    noun = "replicas" if len(added) > 1 else "replica"
+    return f"add {noun} {_join_truncated([str(member) for member in added])} (full sync from the primary)"
 
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Slot migrations.
-
-_MAX_LISTED_SHARDS = 8
 
 
 def planned_moves(olds: Props, news: Props) -> SlotSet:
@@ -180,54 +182,59 @@ def planned_moves(olds: Props, news: Props) -> SlotSet:
     return moved(before, after)
 
 
-def told_moves(olds: Props, news: Props, weight: Weight | None = None, *, done: SlotSet = EMPTY) -> str:
+def describe_migration(olds: Props, news: Props, size: Weight | None = None, *, migrated: SlotSet = EMPTY) -> str:
     """Return a preview line for a layout change, or "" if no slot moves.
 
-    The line gives the old and new slot count of each affected shard, and the amount of data to migrate.
+    The line gives the amount of data to migrate, and the old and new slot count of each affected shard.
 
     Args:
-        weight: The size of the slots that remain to migrate, or None if the servers could not be queried.
-        done: The planned slots that an interrupted update has already migrated.
+        size: The size of the slots that remain to migrate, or None if the servers could not be queried.
+        migrated: The planned slots that an interrupted update has already migrated.
     """
     before, after = _layouts(olds, news)
     slots = moved(before, after)
     if not slots:
         return ""
-    parts: list[str] = []
-    for shard in range(max(len(before), len(after))):
-        old = before[shard] if shard < len(before) else EMPTY
-        new = after[shard] if shard < len(after) else EMPTY
-        if old != new:
-            parts.append(f"s{shard} {len(old)} => {len(new)}")
-    more = f", and {len(parts) - _MAX_LISTED_SHARDS} more" if len(parts) > _MAX_LISTED_SHARDS else ""
-    line = f"move {_slots(len(slots))}: {', '.join(parts[:_MAX_LISTED_SHARDS])}{more}"
-    if weight is None:
-        return f"{line}; what they hold can't be asked now"
-    already = f"; {len(done)} of them have moved already" if done else ""
-    contents = weight.describe()
-    return f"{line}{already}" + (f"; {contents}" if contents else "")
+    action = "rebalance"
+    if len(before) != len(after):
+        action = f"scale {'out' if len(after) > len(before) else 'in'} {len(before)} -> {len(after)} shards"
+    details = [f"{len(migrated):,} already migrated"] if migrated and size is not None else []
+    details += filter(None, ["size unknown: the servers did not respond" if size is None else _describe_size(size)])
+    counts = [
+        f"s{shard} {len(old)} -> {len(new)}"
+        for shard, (old, new) in enumerate(zip_longest(before, after, fillvalue=EMPTY))
+        if old != new
+    ]
+    suffix = f" ({'; '.join(details)})" if details else ""
+    return f"{action}: migrate {_count(len(slots), 'slot')}{suffix}; slots per shard: {_join_truncated(counts)}"
 
 
-def told_strays(weight: Weight) -> str:
+def describe_misplaced_slots(size: Weight) -> str:
     """Return a preview line for slots that have drifted from an unchanged layout, or "" if there are none."""
-    count = len(weight.sizes) + len(weight.unknown)
-    return f"move {_slots(count)} that are with another shard than declared; {weight.describe()}" if count else ""
+    count = len(size.sizes) + len(size.unknown)
+    return f"restore the slot layout: migrate {_count(count, 'slot')} ({_describe_size(size)})" if count else ""
 
 
-def told_room(found: Sequence[Crowded]) -> str:
-    """Return the warning or refusal for slots that do not fit into their target shards, or "" if all fit."""
-    blocked = refusal(found)
-    return warning(found) if blocked is None else f"`up` will move no slot: {blocked.reason}. {blocked.remedy}"
+def _describe_size(size: Weight) -> str:
+    if not size.sizes:
+        return "size unknown: their primaries did not respond" if size.unknown else ""
+    keys = sum(size.keys.values())
+    contents = f"{_count(keys, 'key')}, {amount(sum(size.sizes.values()))}" if keys else "no keys"
+    if not size.unknown:
+        return contents
+    return (
+        f"{len(size.sizes):,} of them hold {contents}; the primaries of the other {len(size.unknown):,} did not respond"
+    )
 
 
 def has_more_memory(olds: Props, news: Props) -> bool:
     """Return whether `maxmemory` is raised or its limit removed. False unless both properties set it."""
-    old, new = (settings_of(props.get("settings")).get(LIMIT, "") for props in (olds, news))
+    old, new = (settings_of(props.get("settings")).get("maxmemory", "") for props in (olds, news))
     return old.isdigit() and new.isdigit() and int(old) > 0 and (int(new) > int(old) or int(new) == 0)
 
 
-def _slots(count: int) -> str:
-    return f"{count} {'slot' if count == 1 else 'slots'}"
+def _count(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
 def _layouts(olds: Props, news: Props) -> tuple[Layout, Layout]:

@@ -14,7 +14,7 @@ from valkeyctl.dataplane.model import MAX_REPLICAS, Member, Spec
 from valkeyctl.dataplane.plan import Done
 from valkeyctl.dataplane.view import View
 from valkeyctl.kube.pods import Placement, PodFacts, placement_of
-from valkeyctl.operations.session import Session
+from valkeyctl.operations.session import ClusterSession
 
 # ----------------------------------------------------------------------------------------------------------------------
 # A minimum-cost flow solver.
@@ -221,7 +221,7 @@ _NO_ZONES = "spreading primaries over Kubernetes nodes but not zones: RBAC does 
 
 
 def with_roles(
-    session: Session,
+    session: ClusterSession,
     view: View,
     facts: Sequence[PodFacts],
     tell: Callable[[str], None] = lambda _line: None,

@@ -1,21 +1,31 @@
-"""Progress reporting of one update: log lines, Events and the status ConfigMap."""
+"""Progress reporting of one update: Pulumi's log, Events and the status ConfigMap.
+
+A successful update prints one line per phase, such as `joined 2 nodes (1.2s)`. The commands of a phase go to Pulumi's
+debug log. Events and the status record every step.
+"""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from enum import IntEnum, auto
 from typing import Protocol
 
+from valkeyctl.dataplane import steps as cluster
 from valkeyctl.dataplane.errors import DeadlineExceeded, Interrupted, ValkeyctlError, WaitReason
+from valkeyctl.dataplane.model import Member, so_many
 from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.reconcile import Deadline
-from valkeyctl.dataplane.steps import CompletedStep
-from valkeyctl.dataplane.view import Condition, Phase
+from valkeyctl.dataplane.replication import plan as replication
+from valkeyctl.dataplane.sentinel import steps as sentinel
+from valkeyctl.dataplane.slots import EMPTY, SlotSet, union
+from valkeyctl.dataplane.steps import AtMember, CompletedStep
+from valkeyctl.dataplane.view import Condition, Phase, View
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.desired_state import DesiredState
 from valkeyctl.kube.errors import KubeError, LeaseHeld
-from valkeyctl.kube.pod_diagnosis import advice, trouble, with_pods
+from valkeyctl.kube.pod_diagnosis import advice, trouble
 from valkeyctl.kube.pods import PodFacts
 from valkeyctl.kube.status import FailureDetails, InstanceStatus, Recorder, write_status
 from valkeyctl.operations.props import Place
@@ -57,170 +67,354 @@ class Engine(Protocol):
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Progress reporting, for all topologies.
+# Grouping of steps into phases.
+
+
+class UpdatePhase(IntEnum):
+    """A group of steps that is reported as one line. Phases can overlap; they begin in this order."""
+
+    ASSIGN_SLOTS = auto()
+    JOIN_NODES = auto()
+    ATTACH_REPLICAS = auto()
+    REPLACE_PODS = auto()
+    MIGRATE_SLOTS = auto()
+    REMOVE_NODES = auto()
+    CONFIGURE_SENTINELS = auto()
+
+
+#: The phase of each routine step, or None if only the debug log shows it. Any other step, such as a switchover or a
+#: promotion, gets a line of its own.
+_PHASE_OF_STEP: Mapping[type[AtMember] | None, UpdatePhase | None] = {
+    cluster.AssignSlots: UpdatePhase.ASSIGN_SLOTS,
+    cluster.Introduce: UpdatePhase.JOIN_NODES,
+    cluster.Replicate: UpdatePhase.ATTACH_REPLICAS,
+    cluster.MigrateSlots: UpdatePhase.MIGRATE_SLOTS,
+    cluster.MoveKeys: UpdatePhase.MIGRATE_SLOTS,
+    cluster.Leave: UpdatePhase.REMOVE_NODES,
+    cluster.Forget: UpdatePhase.REMOVE_NODES,
+    cluster.SetEpoch: None,
+    cluster.SetNodeTimeout: None,
+    cluster.Remind: None,
+    cluster.DropSlots: None,
+    cluster.CloseSlot: None,
+    replication.Replicate: UpdatePhase.ATTACH_REPLICAS,
+    replication.Announce: None,
+    sentinel.Monitor: UpdatePhase.CONFIGURE_SENTINELS,
+    sentinel.SetParameters: UpdatePhase.CONFIGURE_SENTINELS,
+    sentinel.SetQuorum: UpdatePhase.CONFIGURE_SENTINELS,
+    sentinel.SetAuth: UpdatePhase.CONFIGURE_SENTINELS,
+    sentinel.Reconnect: UpdatePhase.CONFIGURE_SENTINELS,
+    sentinel.Reset: UpdatePhase.CONFIGURE_SENTINELS,
+    sentinel.Follow: None,
+    sentinel.SetPriority: None,
+    sentinel.AskServers: None,
+}
+#: During a rollout, the steps of these phases only bring a replaced Pod back, so they count as part of the rollout.
+_REJOIN_PHASES = (UpdatePhase.JOIN_NODES, UpdatePhase.ATTACH_REPLICAS, UpdatePhase.REMOVE_NODES)
+
+
+@dataclass
+class _OpenPhase:
+    started_at: float
+    ended_at: float | None = None
+    steps: list[AtMember] = field(default_factory=list[AtMember])
+
+
+class PhaseLog:
+    """A collector of steps that returns one line per phase, with its result and duration.
+
+    Most steps only start their work, as `CLUSTER MEET` does. A phase therefore lasts from its first step until a later
+    phase begins or the reconcile loop finishes, and its result comes from the observed state where necessary.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        """Start without any open phase. `clock` returns seconds."""
+        self._clock = clock
+        self._open: dict[UpdatePhase, _OpenPhase] = {}
+        self._replaced: set[Member] = set()
+        self._isolated: set[Member] = set()
+        self._joined: set[Member] = set()
+        self._initial_slots: dict[int, SlotSet] = {}
+        self._gained_slots: dict[int, SlotSet] = {}
+
+    def add(self, step: CompletedStep) -> bool:
+        """Add a step to its phase. Return False if it is not routine and needs a line of its own."""
+        if step.step_type not in _PHASE_OF_STEP:
+            return False
+        phase = _PHASE_OF_STEP[step.step_type]
+        rejoins = self._replaced and phase in _REJOIN_PHASES and step.step_type is not cluster.Leave
+        if phase is not None and not rejoins:
+            self._enter(phase).steps.extend(step.steps)
+        return True
+
+    def add_replaced(self, members: Collection[Member]) -> None:
+        """Add Pods that were just evicted or deleted to the rollout phase."""
+        self._replaced.update(members)
+        self._enter(UpdatePhase.REPLACE_PODS)
+
+    def observe(self, view: View) -> None:
+        """Track which nodes join a cluster and which slots change shard. The steps alone show neither."""
+        known = union(self._initial_slots.values())
+        for member, node in view.nodes.items():
+            if not node.peers:
+                self._isolated.add(member)
+            elif member in self._isolated:
+                self._joined.add(member)
+            if node.slots:
+                initial = self._initial_slots.get(member.shard, EMPTY) | (node.slots - known)
+                self._initial_slots[member.shard] = initial
+                self._gained_slots[member.shard] = node.slots - initial
+
+    def close(self, *, rollout_continues: bool = False) -> list[str]:
+        """End the open phases, except a rollout that continues, and return their lines."""
+        now, lines = self._clock(), list[str]()
+        for phase in sorted(self._open):
+            if phase is not UpdatePhase.REPLACE_PODS or not rollout_continues:
+                closed = self._open.pop(phase)
+                duration_s = (now if closed.ended_at is None else closed.ended_at) - closed.started_at
+                lines.append(f"{self._describe(phase, closed.steps)} ({_format_duration(duration_s)})")
+        if not rollout_continues:
+            self._replaced.clear()
+        self._isolated -= self._joined
+        self._joined, self._initial_slots, self._gained_slots = set(), {}, {}
+        return lines
+
+    def _enter(self, phase: UpdatePhase) -> _OpenPhase:
+        now = self._clock()
+        for earlier, entry in self._open.items():
+            if earlier < phase and entry.ended_at is None:
+                entry.ended_at = now
+        current = self._open.setdefault(phase, _OpenPhase(now))
+        current.ended_at = None
+        return current
+
+    def _describe(self, phase: UpdatePhase, steps: Sequence[AtMember]) -> str:
+        members = {step.member for step in steps}
+        match phase:
+            case UpdatePhase.ASSIGN_SLOTS:
+                slots = union(step.slots for step in steps if isinstance(step, cluster.AssignSlots))
+                text = f"assigned {_count_slots(slots)} to {_name_shards({member.shard for member in members})}"
+            case UpdatePhase.JOIN_NODES if self._joined:
+                text = f"joined {so_many(len(self._joined), 'node')}"
+            case UpdatePhase.JOIN_NODES:
+                text = f"reconnected {so_many(len(members), 'node')}"
+            case UpdatePhase.ATTACH_REPLICAS:
+                text = f"attached {so_many(len(members), 'replica')}"
+            case UpdatePhase.REPLACE_PODS:
+                text = f"replaced {so_many(len(self._replaced), 'Pod')}"
+            case UpdatePhase.MIGRATE_SLOTS:
+                text = self._describe_migration(steps)
+            case UpdatePhase.REMOVE_NODES:
+                left = {step.member for step in steps if isinstance(step, cluster.Leave)}
+                stale = {step.node_id for step in steps if isinstance(step, cluster.Forget)}
+                text = f"removed {so_many(len(left), 'node') if left else so_many(len(stale), 'stale node')}"
+            case UpdatePhase.CONFIGURE_SENTINELS:
+                text = f"configured {so_many(len(members), 'Sentinel')}"
+        return text
+
+    def _describe_migration(self, steps: Sequence[AtMember]) -> str:
+        gained = {shard: slots for shard, slots in self._gained_slots.items() if slots}
+        method = ", key by key" if any(isinstance(step, cluster.MoveKeys) for step in steps) else ""
+        if not gained:
+            return f"finished an interrupted slot migration{method}"
+        return f"migrated {_count_slots(union(gained.values()))} to {_name_shards(gained)}{method}"
+
+
+def _count_slots(slots: SlotSet) -> str:
+    return f"{len(slots):,} {'slot' if len(slots) == 1 else 'slots'}"
+
+
+def _name_shards(shards: Collection[int]) -> str:
+    return f"shard {min(shards)}" if len(shards) == 1 else f"{len(shards)} shards"
+
+
+def _format_duration(seconds: float) -> str:
+    minutes, rest = divmod(round(seconds), 60)
+    return f"{minutes}m{rest:02}s" if minutes else f"{seconds:.1f}s"
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The reporter.
 
 _UNHEALTHY_PHASES = (Phase.DEGRADED, Phase.FAILED, Phase.UNREACHABLE)
-MORE_TIME = "Run it again: it goes on from here. `timeoutSeconds` gives it more time."
+_RESUME = "`pulumi up` again; it resumes where it stopped."
+MORE_TIME = f"Run {_RESUME} Increase `timeoutSeconds` to allow more time."
 """The remedy for an update that only ran out of time."""
-_BUFFER_REMEDY = (
-    "A replica that copies everything again and again, under heavy writes, needs more room for them: a larger memory "
-    "limit, or `client-output-buffer-limit` below `config`."
+_REPEATED_SYNC_REMEDY = (
+    "If a replica repeats its full sync under heavy writes, increase the memory limit or set "
+    "`client-output-buffer-limit` in `config`."
 )
 
 
-class ConvergeFailed(ValkeyctlError):  # noqa: N818 - named after the event
-    """The desired state was not reached. The message gives the cause, the unhealthy Pods and the remedy."""
+class UpdateFailed(ValkeyctlError):  # noqa: N818 - named after the event
+    """The desired state was not reached. The cause includes the problems of the Pods."""
+
+
+@dataclass(frozen=True)
+class Health:
+    """The observed state of an instance at the end of an update, for its status. See `InstanceStatus`."""
+
+    phase: Phase
+    conditions: Sequence[Condition]
+    primaries: Mapping[str, str]
+    server_version: str
+    layout: Mapping[str, str] = field(default_factory=dict[str, str])
+    empty: bool = False
 
 
 @dataclass
 class ProgressReporter:
-    """The reporter of one update, which writes to the Pulumi log, to Events and to the status ConfigMap.
-
-    `tell` receives progress lines, each of which replaces the previous one. `deadline` is the update's deadline.
-    """
+    """The reporter of one update, which writes to the Pulumi log, to Events and to the status ConfigMap."""
 
     api: Api
     place: Place
     engine: Engine
-    tell: Callable[[str], None]
     recorder: Recorder
     deadline: Deadline
     status: InstanceStatus = field(default_factory=lambda: InstanceStatus(str(Phase.INITIALIZING)))
-    _done: tuple[str, ...] = ()
-    _told: str = ""
+    phases: PhaseLog = field(default_factory=PhaseLog)
+    _last_progress: str = ""
 
-    def begin(self, before: InstanceStatus | None, declared: DesiredState, *, formed: bool, finished: bool) -> None:
-        """Write the initial status of this update. Values from `before` are kept until they are observed again."""
-        # A Paused phase and its conditions no longer apply once an update starts.
-        was_paused = before is not None and before.phase == Phase.PAUSED
-        phase = before.phase if before and formed and before.phase and not was_paused else str(Phase.INITIALIZING)
-        self.status = InstanceStatus(
-            phase=phase,
-            conditions=before.conditions if before and not was_paused else (),
-            layout=before.layout if before else {},
-            primaries=before.primaries if before else {},
-            server_version=before.server_version if before else "",
-            formed=formed,
-            finished=finished,
-            handed_over=before.handed_over if before else "",
-            empty=before.empty if before else False,
-            shards=before.shards if before else 0,
-            declared=declared,
-            # The retained values keep the time at which they were observed.
-            observed_at=before.observed_at if before and not was_paused else "",
-            observer=f"up of {self.place.owner}",
+    @property
+    def observer(self) -> str:
+        """Return the name under which this update writes the status."""
+        return f"up of {self.place.owner}"
+
+    def begin(self, previous: InstanceStatus | None, spec: DesiredState, *, formed: bool, finished: bool) -> None:
+        """Write the initial status of this update. Values from `previous` are kept until they are observed again."""
+        last = previous or InstanceStatus("")
+        if last.phase == Phase.PAUSED:
+            # A Paused phase and its conditions no longer apply once an update starts.
+            last = replace(last, phase="", conditions=(), observed_at="")
+        self.write(
+            InstanceStatus(
+                phase=last.phase if formed and last.phase else str(Phase.INITIALIZING),
+                conditions=last.conditions,
+                layout=last.layout,
+                primaries=last.primaries,
+                server_version=last.server_version,
+                formed=formed,
+                finished=finished,
+                handed_over=last.handed_over,
+                empty=last.empty,
+                shards=last.shards,
+                declared=spec,
+                # The retained values keep the time at which they were observed.
+                observed_at=last.observed_at,
+                observer=self.observer,
+            )
         )
-        self.write()
 
-    def keep(self, steps: Sequence[CompletedStep]) -> None:
-        """Record completed steps in the Pulumi log, in Events and in the status."""
+    def record_steps(self, steps: Sequence[CompletedStep], *, debug: bool = False) -> None:
+        """Record completed steps in the Pulumi log, in Events and in the status.
+
+        A step that loses data is always a warning. Routine steps go to the debug log, as do all with `debug`.
+        """
         for step in steps:
-            (self.engine.warn if step.discards_writes else self.engine.info)(step.message)
+            routine = self.phases.add(step)
+            if step.discards_writes:
+                self.engine.warn(step.message)
+            elif step.step_type is cluster.AssignSlots and self.status.formed:
+                self.engine.warn(f"DATA LOSS: {step.message}; the previous keys and functions of these slots are gone")
+            else:
+                (self.engine.debug if routine or debug else self.engine.info)(step.message)
             self.recorder.step(step.message, step.shards)
         if steps:
-            self._done = (*self._done, *(step.message for step in steps))
-            self.status = replace(self.status, done=self._done)
-            self.write()
+            self.write(replace(self.status, done=(*self.status.done, *(step.message for step in steps))))
 
-    def progress(self, now: Progress, prefix: str = "", *, more_to_do: bool = False) -> None:
-        """Record newly completed steps, and show the progress line if it has changed.
+    def progress(self, progress: Progress, prefix: str = "", *, more_to_do: bool = False) -> None:
+        """Record newly completed steps, log the phases that have ended, and update the progress line.
 
-        `more_to_do` suppresses the line for a Ready instance, because the update is not finished yet.
+        `more_to_do` means that a rollout continues, so a Ready instance is not the end of the update.
         """
-        self.keep(now.new)
-        if now.ready and more_to_do:
-            return
-        if now.text != self._told:
-            self._told = now.text
-            self.tell(f"{prefix}{now.text}")
+        self.record_steps(progress.new)
+        if progress.ready:
+            self._log_phases(rollout_continues=more_to_do)
+        elif progress.text != self._last_progress:
+            self._last_progress = progress.text
+            self.engine.progress(f"{prefix}{progress.text}")
 
-    def record(
-        self,
-        phase: Phase,
-        conditions: Sequence[Condition],
-        *,
-        formed: bool,
-        primaries: Mapping[str, str],
-        server_version: str,
-        layout: Mapping[str, str] | None = None,
-        empty: bool = False,
-    ) -> None:
+    def _log_phases(self, *, rollout_continues: bool = False) -> None:
+        for line in self.phases.close(rollout_continues=rollout_continues):
+            self.engine.info(line)
+
+    def record_health(self, health: Health) -> None:
         """Store the final observed state in `status`, without writing the ConfigMap."""
         self.status = replace(
             self.status,
-            phase=str(phase),
-            conditions=tuple(conditions),
-            layout=layout or self.status.layout,
-            primaries=primaries,
-            server_version=server_version or self.status.server_version,
-            formed=formed,
-            empty=empty,
+            phase=str(health.phase),
+            conditions=tuple(health.conditions),
+            layout=health.layout or self.status.layout,
+            primaries=health.primaries,
+            server_version=health.server_version or self.status.server_version,
+            empty=health.empty,
             observed_at="",
         )
 
-    def end_well(self, phase: Phase, summary: str) -> None:
-        """Mark the update as finished in the status, and emit an Event with `summary`."""
+    def succeed(self, health: Health, summary: str) -> None:
+        """Mark the update as finished in the status, and report `summary` in the log and in an Event."""
+        self._log_phases()
+        self.record_health(health)
         shards = self.status.declared.shards if self.status.declared else 0
-        self.status = replace(self.status, finished=True, shards=shards)
-        self.write()
-        self.recorder.phase(str(phase), summary, bad=False)
+        self.write(replace(self.status, formed=True, finished=True, shards=shards))
+        details = f"Valkey {health.server_version}; {so_many(len(self.status.done), 'step')}"
+        self.recorder.phase(str(health.phase), f"{summary} ({details})", bad=False)
+        self.engine.info(f"{health.phase}: {summary}")
 
-    def end_badly(
-        self, error: ValkeyctlError, phase: Phase, facts: Sequence[PodFacts], risk: str = ""
-    ) -> ValkeyctlError:
+    def fail(self, error: ValkeyctlError, phase: Phase, pods: Sequence[PodFacts], risk: str = "") -> ValkeyctlError:
         """Record a failure in the status and in an Event, and return the error to show to the user.
 
-        LeaseHeld and Interrupted are returned unchanged; any other error becomes ConvergeFailed.
+        LeaseHeld and Interrupted are returned unchanged; any other error becomes UpdateFailed.
 
         Args:
             phase: The last observed phase.
-            facts: The Pods, whose problems are added to the message.
+            pods: The Pods, whose problems become part of the cause.
             risk: A warning to append, such as the Pods that must not restart now.
         """
         # Servers continue a slot migration after the deadline, so Rebalancing stays accurate. Any other healthy phase
         # would hide that the update failed.
         still_migrating = phase is Phase.REBALANCING and isinstance(error, DeadlineExceeded)
         final_phase = phase if phase in _UNHEALTHY_PHASES or still_migrating else Phase.FAILED
-        pod_problems, suffix = trouble(facts), f". {risk}" if risk else ""
-        message = with_pods(error.problem, pod_problems) + suffix
-        failure = f"{message}. {error.remedy}".rstrip()
-        details = FailureDetails(
-            pod_problems=tuple(pod_problems), summary=f"{error.problem}{suffix}. {error.remedy}".rstrip()
+        pod_problems = trouble(pods)
+        failure = _with_causes(error, *pod_problems, risk)
+        details = FailureDetails(pod_problems=tuple(pod_problems), summary=_with_causes(error, risk).message)
+        self.write(
+            replace(
+                self.status,
+                phase=str(final_phase),
+                failure=failure.message,
+                failure_of=self.status.observer,
+                failure_details=details,
+            )
         )
-        self.status = replace(
-            self.status,
-            phase=str(final_phase),
-            failure=failure,
-            failure_of=self.status.observer,
-            failure_details=details,
-        )
-        self.write()
-        self.recorder.phase(str(final_phase), message, bad=True)
+        self.recorder.phase(str(final_phase), failure.problem, bad=True)
         if isinstance(error, LeaseHeld | Interrupted):
             return error
+        return UpdateFailed(
+            f"{self.place.instance} is {final_phase}: {error.what}",
+            where="" if error.where == self.place.instance else error.where,
+            cause=failure.cause,
+            remedy=error.remedy or self._default_remedy(error, pods),
+        )
+
+    def _default_remedy(self, error: ValkeyctlError, pods: Sequence[PodFacts]) -> str:
+        actions = "; ".join(advice(pods))
+        if actions:
+            return f"{actions[0].upper()}{actions[1:]}. Then run {_RESUME}"
         # Suggest a longer timeout only if the overall deadline passed: per-step timeouts are not configurable.
-        timed_out = isinstance(error, DeadlineExceeded) and time.monotonic() >= self.deadline.at
-        syncing = isinstance(error, DeadlineExceeded) and WaitReason.REPLICA_SYNC in error.wait_reasons
-        remedy = error.remedy or _remedy(advice(facts), late=timed_out, copies=syncing)
-        # The message already starts with the instance name.
-        where = "" if error.where == self.place.instance else error.where
-        return ConvergeFailed(f"{self.place.instance} is {final_phase}: {message}", where=where, remedy=remedy)
+        if isinstance(error, DeadlineExceeded) and time.monotonic() >= self.deadline.at:
+            syncing = WaitReason.REPLICA_SYNC in error.wait_reasons
+            return f"{_REPEATED_SYNC_REMEDY} {MORE_TIME}" if syncing else MORE_TIME
+        return f"Fix the cause above and run {_RESUME}"
 
-    def write(self) -> None:
-        """Write the status ConfigMap. A failure is only reported, because it must not stop the update."""
+    def write(self, status: InstanceStatus) -> None:
+        """Replace the status and write its ConfigMap. A failure is only reported: it must not stop the update."""
+        self.status = status
         try:
-            write_status(self.api, self.place.namespace, self.place.instance, self.place.owner, self.status)
+            write_status(self.api, self.place.namespace, self.place.instance, self.place.owner, status)
         except KubeError as error:
-            self.tell(f"the status could not be written: {error}")
+            self.engine.progress(f"cannot write the status ConfigMap: {error}")
 
 
-def _remedy(advised: Sequence[str], *, late: bool, copies: bool) -> str:
-    """Return a remedy for an error that has none.
-
-    `advised` holds the remedies for Pod problems, `late` is whether the update timed out, and `copies` is whether a
-    replica was still synchronizing.
-    """
-    if late and not advised:
-        return f"{_BUFFER_REMEDY if copies else 'See whether something named here is to be corrected.'} {MORE_TIME}"
-    actions = "; ".join(advised) or "correct what is named here"
-    return f"{actions[0].upper()}{actions[1:]}. Then run it again; what was done is kept."
+def _with_causes(error: ValkeyctlError, *causes: str) -> ValkeyctlError:
+    return ValkeyctlError(error.what, cause="; ".join(filter(None, (error.cause, *causes))), remedy=error.remedy)

@@ -45,7 +45,7 @@ from valkeyctl.operations.rollout_plan import (
     serving_primary,
     states,
 )
-from valkeyctl.operations.session import Session
+from valkeyctl.operations.session import ClusterSession
 from valkeyctl.operations.switchover import FailoverMode, SwitchoverContext
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -453,7 +453,9 @@ _PLACEMENT_ATTEMPTS = 3
 class ClusterRollout(Rollout[Spec, View, Action]):
     """The rolling update of a cluster, followed by the placement of its primaries."""
 
-    def __init__(self, session: Session, options: Terms, replacer: PodReplacer, reconcile: ReconcileCluster) -> None:
+    def __init__(
+        self, session: ClusterSession, options: Terms, replacer: PodReplacer, reconcile: ReconcileCluster
+    ) -> None:
         super().__init__(replacer, options)
         self._session = session
         self._reconcile_to = reconcile

@@ -38,11 +38,10 @@ from valkeyctl.kube.portforward import dialer_for
 from valkeyctl.kube.replication import side_of
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.status import InstanceStatus, read_status
-from valkeyctl.operations.drift import LiveCluster, present, sizes_of
+from valkeyctl.operations.drift import LiveCluster, LiveGroup, present, sizes_of, standing
 from valkeyctl.operations.pause import holds_data
 from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import WRITE_PATIENCE_S, Place
-from valkeyctl.operations.replication.drift import LiveGroup, standing
 from valkeyctl.operations.rollout import EXTRA_SWITCHOVER_S
 from valkeyctl.operations.rollout_plan import describe_switchover, heir_of
 from valkeyctl.operations.session import api_of, hold_for_up

@@ -6,13 +6,15 @@ import functools
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
+from typing import Generic, TypeVar
 
 import valkey
 
 from valkeyctl.dataplane.client import Credentials, Dialer
 from valkeyctl.dataplane.errors import AuthFailed
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
+from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.client import Api, connect
 from valkeyctl.kube.discovery import Directory
 from valkeyctl.kube.errors import KubeError
@@ -42,10 +44,10 @@ def dialer_by_secret(
         credentials = read_credentials(api, namespace, reference, instance=instance)
         return dialer_for(transport, api, namespace, credentials)
 
-    return BySecret(read)
+    return SecretDialer(read)
 
 
-class BySecret:
+class SecretDialer:
     """A Dialer that tries every set of credentials it has read from a Secret, newest first. Thread-safe."""
 
     def __init__(self, read: Callable[[], Dialer]) -> None:
@@ -104,14 +106,6 @@ def api_of(place: Place, *, patience_s: float = 0.0) -> Api:
     return shared.patient(patience_s) if patience_s else shared
 
 
-def dialer_of(place: Place, api: Api, reference: Mapping[str, str | None] | None) -> Dialer:
-    """Return a dialer for the instance's servers, with the password from the Secret that `reference` names.
-
-    Raises SecretMissing or another KubeError.
-    """
-    return dialer_by_secret(place.transport, api, place.namespace, reference, instance=place.instance)
-
-
 def hold_for_up(api: Api, place: Place, engine: Engine, tell: Callable[[str], None]) -> AbstractContextManager[Lease]:
     """Return a context manager that holds the instance's Lease on behalf of `pulumi up`.
 
@@ -129,15 +123,18 @@ def hold_for_up(api: Api, place: Place, engine: Engine, tell: Callable[[str], No
     )
 
 
+SpecT = TypeVar("SpecT", Spec, ReplicationSpec)
+
+
 @dataclass(frozen=True)
-class Session:
-    """The desired state of a cluster, with the clients that reach its Pods."""
+class Session(Generic[SpecT]):
+    """The desired state of an instance, its spec for the planners, and the clients that reach its Pods."""
 
     declaration: Declaration
     api: Api
     dialer: Dialer
     directory: Directory
-    spec: Spec
+    spec: SpecT
 
     @property
     def place(self) -> Place:
@@ -155,26 +152,17 @@ class Session:
         return self.declaration.live_settings
 
 
-def open_session(declaration: Declaration, *, formed: bool, patience_s: float = 0.0) -> Session:
-    """Read the credentials, create the clients, and find the shards that are being removed.
+ClusterSession = Session[Spec]
+ReplicationSession = Session[ReplicationSpec]
+AnySession = ClusterSession | ReplicationSession
 
-    `formed` is whether the cluster has ever been Ready; `patience_s` is as for `api_of`. Raises SecretMissing or
-    another KubeError.
+
+def open_session(desired: Declaration, api: Api, spec_of: Callable[[Directory], SpecT]) -> Session[SpecT]:
+    """Read the credentials and create the clients. `spec_of` builds the spec, which depends on the existing members.
+
+    Raises SecretMissing or another KubeError.
     """
-    place = declaration.place
-    api = api_of(place, patience_s=patience_s)
-    directory = Directory(api, place.namespace, place.instance, declaration.port)
-    return Session(
-        declaration=declaration,
-        api=api,
-        dialer=dialer_of(place, api, declaration.credentials),
-        directory=directory,
-        spec=replace(
-            # Agents get none of these fields: they never accept data loss, migrate slots or move a healthy primary.
-            declaration.published(formed=formed).spec,
-            accept_data_loss=declaration.allow_data_loss,
-            primaries=declaration.primaries,
-            leaving=directory.beyond(declaration.shards),
-            migration=declaration.migration,
-        ),
-    )
+    place = desired.place
+    directory = Directory(api, place.namespace, place.instance, desired.port)
+    dialer = dialer_by_secret(place.transport, api, place.namespace, desired.credentials, instance=place.instance)
+    return Session(desired, api, dialer, directory, spec_of(directory))

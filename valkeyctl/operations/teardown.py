@@ -1,4 +1,4 @@
-"""Deletion of an instance: marks it as being deleted, and annotates retained PVCs for a later restore."""
+"""Deletion of an instance: the mark in its status, its removal from Sentinels, and the state saved on its PVCs."""
 
 from __future__ import annotations
 
@@ -6,24 +6,47 @@ import json
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 
+from valkeyctl.dataplane.client import Credentials, Session
+from valkeyctl.dataplane.errors import ErrorReply, ValkeyctlError
 from valkeyctl.dataplane.model import pod_name
+from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.kube.client import Api, path_of
+from valkeyctl.kube.desired_state import SentinelConfig
 from valkeyctl.kube.endpointslices import members_in, slice_path
 from valkeyctl.kube.errors import ApiNotFound
 from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION, primary_service_name, status_name
 from valkeyctl.kube.ownership import Wanted, find
 from valkeyctl.kube.primary_lease import read_primacy
-from valkeyctl.kube.status import mark_destroying
+from valkeyctl.kube.replication import former_side_of, watch_in_status
+from valkeyctl.kube.secrets import read_credentials
+from valkeyctl.kube.status import InstanceStatus, mark_destroying
 from valkeyctl.operations.preflight.immutable import ChangeRefused
-from valkeyctl.operations.props import Place
+from valkeyctl.operations.progress import Engine
+from valkeyctl.operations.props import Declaration, Place, Props, declaration_of, place_of
 from valkeyctl.operations.session import api_of
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The first step of a deletion: marking the instance, if this stack still owns it.
 
 
-def say_it_goes(place: Place, urn: str) -> None:
-    """Mark the instance as being deleted in its status. `urn` identifies the resource that Pulumi is deleting.
+def begin_deletion(props: Props, engine: Engine, urn: str) -> None:
+    """Mark the instance as being deleted, and remove it from any shared Sentinels, whose failure is only a warning.
+
+    `props` and `urn` belong to the resource that Pulumi is deleting. Raises the errors of `_mark_deleting`.
+    """
+    place = place_of(props)
+    _mark_deleting(place, urn)
+    if props.get("sentinel"):
+        desired = declaration_of(props)
+        try:
+            leave_shared_sentinels(desired.watch, desired, api_of(place))
+        except ValkeyctlError as error:
+            engine.warn(f"the Sentinels still monitor {place.instance}, which is being deleted: {error}")
+
+
+def _mark_deleting(place: Place, urn: str) -> None:
+    """Mark the instance as being deleted in its status.
 
     Raises ChangeRefused if another stack now owns the instance, because Pulumi deletes objects by name regardless of
     their owner. Raises KubeError if a request fails.
@@ -34,10 +57,11 @@ def say_it_goes(place: Place, urn: str) -> None:
         if not other_owner:
             return
     raise ChangeRefused(
-        f"it belongs to {other_owner} now, and what would be deleted are its objects, with their data",
+        "refusing to delete the instance and its data",
         where=place.instance,
-        remedy="Take its component out of this stack's state, which deletes nothing: `pulumi stack --show-urns` names "
-        "it, for `pulumi state delete --target-dependents <URN>`.",
+        cause=f"it belongs to {other_owner} now",
+        remedy="Remove the component from this stack's state with `pulumi state delete --target-dependents <URN>`, "
+        "which deletes no object. `pulumi stack --show-urns` lists the URN.",
     )
 
 
@@ -46,6 +70,95 @@ def _current_owner(owner: str, urn: str) -> str:
     organization, _, rest = owner.partition("/")
     stack, _, project = urn.removeprefix("urn:pulumi:").partition("::")
     return "/".join((organization, project.partition("::")[0], stack, rest.rpartition("/")[2])) if urn else owner
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Removal of a replication group from the Sentinels that monitor it.
+
+_UNKNOWN_NAME_ERROR = "No such master"
+
+
+class SentinelRemoveFailed(ValkeyctlError):  # noqa: N818 - named after the event
+    """`SENTINEL REMOVE` did not reach a Sentinel, which could therefore still fail the replication group over."""
+
+
+def recorded_watch(status: InstanceStatus | None, place: Place) -> SentinelConfig | None:
+    """Return the Sentinels that monitor the instance according to its status. Raises StatusNotBelieved."""
+    spec = status.declared if status else None
+    return watch_in_status(spec.watch if spec else None, place.namespace, place.instance)
+
+
+def leave_shared_sentinels(watch: SentinelConfig | None, desired: Declaration, api: Api) -> None:
+    """Remove a paused or deleted group from its Sentinels, unless they are its own and stop with it. Idempotent.
+
+    Raises SentinelRemoveFailed or KubeError.
+    """
+    if watch is not None and not watch.own:
+        place = desired.place
+        credentials = read_credentials(api, place.namespace, desired.credentials, instance=place.instance)
+        _remove_from_sentinels(watch, desired, api, credentials)
+
+
+def leave_previous_sentinels(
+    desired: Declaration, previous: InstanceStatus | None, api: Api, credentials: Credentials
+) -> list[CompletedStep]:
+    """Remove the group from its previous Sentinels if the set changes, and return one step per set.
+
+    The previous set is taken from the status as well as from Pulumi's state, which misses a killed update. The new set
+    is cleared too, because it may have stale state, as when a change is reverted. With that state it could fail over a
+    healthy primary that accepts its credentials later than the replicas do. Raises StatusNotBelieved,
+    SentinelRemoveFailed or KubeError.
+    """
+    recorded, new = recorded_watch(previous, desired.place), desired.watch
+    former = [watch for watch in (desired.former_watch, recorded) if watch is not None and not watch.is_same_set(new)]
+    if len(former) > 1 and former[0].is_same_set(former[1]):
+        former.pop()
+    steps: list[CompletedStep] = []
+    # Clear the new set first. If that fails, the previous set still monitors the group.
+    if previous is not None and previous.declared is not None and new is not None and not new.is_same_set(recorded):
+        steps += _remove_from_sentinels(new, desired, api, credentials, require_all=True)
+    for watch in former:
+        steps += _remove_from_sentinels(watch, desired, api, credentials)
+    return steps
+
+
+def _remove_from_sentinels(
+    watch: SentinelConfig, desired: Declaration, api: Api, credentials: Credentials, *, require_all: bool = False
+) -> list[CompletedStep]:
+    """Send `SENTINEL REMOVE` to each Sentinel of the set, and return a step if any monitored the group. Idempotent.
+
+    Args:
+        credentials: The operator's credentials for the servers.
+        require_all: Whether every desired Sentinel must run and succeed. Otherwise only the running Sentinels of a
+            shared set must, because the instance's own Sentinels are deleted anyway.
+    """
+    sentinels = former_side_of(watch, desired.group, api, desired.place.transport, credentials)
+    if sentinels is None:
+        return []
+
+    def remove(session: Session) -> bool:
+        reply = session.ask([("SENTINEL", "REMOVE", watch.name)])[0]
+        if isinstance(reply, ErrorReply) and _UNKNOWN_NAME_ERROR in reply.problem:
+            return False
+        if isinstance(reply, ValkeyctlError):
+            raise reply
+        return True
+
+    with ConnectionPool(sentinels.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
+        outcomes = pool.each(sentinels.directory(), remove)
+    failed = {member: outcome.problem for member, outcome in outcomes.items() if isinstance(outcome, ValkeyctlError)}
+    if require_all:
+        failed |= {member: "its Pod is not running" for member in sentinels.spec.declared if member not in outcomes}
+    if failed and (require_all or not watch.own):
+        member, cause = min(failed.items())
+        raise SentinelRemoveFailed(
+            f"SENTINEL REMOVE {watch.name} failed on {member}",
+            where=desired.place.instance,
+            cause=cause,
+            remedy="Make sure that all Sentinels are running and reachable, then run Pulumi again.",
+        )
+    removed = ", ".join(str(member) for member, outcome in outcomes.items() if outcome is True)
+    return [CompletedStep(f"{removed}: stop monitoring {watch.name} (SENTINEL REMOVE)")] if removed else []
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -76,14 +189,14 @@ def remember(api: Api, namespace: str, instance: str, owner: str, claims: Sequen
     retained: dict[str, str] = {
         key: value for key, value in (status.get("data") or {}).items() if key in _RETAINED_STATUS_KEYS
     }
-    remembered: dict[str, str] = {}
+    saved: dict[str, str] = {}
     if "formed" in retained:
         if primary := last_primary(api, namespace, instance):
             retained["primaries"] = json.dumps({"s0": primary})
-        remembered = {REMEMBERED_ANNOTATION: json.dumps(retained, sort_keys=True)}
+        saved = {REMEMBERED_ANNOTATION: json.dumps(retained, sort_keys=True)}
     for name, claim_annotations in _existing_claims(api, namespace, claims):
         recreated = not {OWNER_ANNOTATION, RECLAIM_ANNOTATION} & set(claim_annotations)
-        patch = {**remembered, **({OWNER_ANNOTATION: owner, RECLAIM_ANNOTATION: "Retain"} if recreated else {})}
+        patch = {**saved, **({OWNER_ANNOTATION: owner, RECLAIM_ANNOTATION: "Retain"} if recreated else {})}
         if patch and (recreated or claim_annotations.get(RECLAIM_ANNOTATION) == "Retain"):
             with suppress(ApiNotFound):
                 path = path_of("v1", "persistentvolumeclaims", namespace, name)

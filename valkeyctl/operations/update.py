@@ -1,267 +1,199 @@
-"""One update of a cluster: takes the Lease, reconciles, rolls out Pods and writes the status."""
+"""One update of an instance of any topology: takes the Lease, reconciles or pauses, and writes the status."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
-from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import replace
 from typing import Any
 
-from valkeyctl.dataplane.cluster.capacity import CapacityCheck
-from valkeyctl.dataplane.cluster.conditions import Report, report
-from valkeyctl.dataplane.cluster.observe import observe
-from valkeyctl.dataplane.cluster.plan import Plan
-from valkeyctl.dataplane.cluster.reconcile import converge
-from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.info import numbers_of
-from valkeyctl.dataplane.model import Spec, so_many
-from valkeyctl.dataplane.progress import Progress
+from valkeyctl.dataplane.model import so_many
 from valkeyctl.dataplane.reconcile import Deadline
-from valkeyctl.dataplane.slots import describe_layout
-from valkeyctl.dataplane.steps import AssignSlots
-from valkeyctl.dataplane.view import DISKS, Phase, Status, View
+from valkeyctl.dataplane.view import DISKS, Phase, Status
+from valkeyctl.kube.client import Api, Object
 from valkeyctl.kube.desired_state import write_desired_state
-from valkeyctl.kube.discovery import with_blank
-from valkeyctl.kube.lock import Lease
+from valkeyctl.kube.discovery import Directory
+from valkeyctl.kube.errors import KubeError
 from valkeyctl.kube.ownership import drop_former_fields
-from valkeyctl.kube.pod_diagnosis import pod_conditions
-from valkeyctl.kube.pods import PodFacts, pod_facts
-from valkeyctl.kube.status import Recorder, read_status
+from valkeyctl.kube.pod_diagnosis import paused_condition, trouble
+from valkeyctl.kube.pods import TERMINATING, pod_facts
+from valkeyctl.kube.status import FailureDetails, InstanceStatus, Recorder, read_status, write_status
 from valkeyctl.operations.config_check import await_settings
-from valkeyctl.operations.drift import keys_that_fit, outputs_of
-from valkeyctl.operations.pod_wait import PodWatch, make_room, put_back_labels, put_back_sizes
-from valkeyctl.operations.progress import Engine, ProgressReporter
-from valkeyctl.operations.props import Declaration
-from valkeyctl.operations.rollout import ClusterRollout, Decide, PodReplacer, RolloutContext
-from valkeyctl.operations.rollout_plan import ObservedCluster, Terms, at_risk, states
-from valkeyctl.operations.session import Session, api_of, hold_for_up, open_session
+from valkeyctl.operations.pod_wait import put_back_labels, put_back_sizes
+from valkeyctl.operations.progress import Engine, ProgressReporter, UpdateFailed
+from valkeyctl.operations.props import Declaration, place_outputs
+from valkeyctl.operations.session import api_of, hold_for_up
+from valkeyctl.operations.topology.base import Reconciler, Topology, UpdateContext, health_outputs
 
 #: Seconds for which requests are retried when the API server stops responding during an update.
-PATIENCE_S = 15.0
+API_RETRY_S = 15.0
+_POLL_INTERVAL_S = 0.3
+_MAX_LISTED_PODS = 4
 
 
-def run(
-    declaration: Declaration, engine: Engine, tell: Callable[[str], None], *, formed: bool = False
-) -> dict[str, Any]:
-    """Reconcile the cluster to the desired state, and return the resource's outputs. Idempotent and resumable.
+def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[str, Any]:
+    """Reconcile the instance to its desired state, and return the resource's outputs. Idempotent and resumable.
 
     Args:
-        tell: Receives progress lines.
-        formed: Whether Pulumi's state records that the cluster has been Ready. The status ConfigMap records this too,
-            but may have been deleted.
+        formed: Whether Pulumi's state records that the instance has been Ready. The status ConfigMap records this too,
+            but may have been deleted. The output `formed` has the new value.
 
     Raises:
         LeaseHeld: Another process holds the instance's Lease.
-        ConvergeFailed: The desired state was not reached.
+        UpdateFailed: The desired state was not reached.
         KubeError: A Kubernetes request failed.
     """
-    deadline = Deadline(time.monotonic() + declaration.timeout_s, declaration.timeout_s)
-    place = declaration.place
+    desired, place = topology.desired, topology.desired.place
+    deadline = Deadline(time.monotonic() + desired.timeout_s, desired.timeout_s)
     engine.require()
-    api = api_of(place, patience_s=PATIENCE_S)
-    with hold_for_up(api, place, engine, tell) as lease:
-        # Read under the Lease: the previous holder may have formed the cluster or removed members.
+    api = api_of(place, patience_s=API_RETRY_S)
+    directory = Directory(api, place.namespace, place.instance, desired.port)
+    with ExitStack() as cleanup:
+        lease = cleanup.enter_context(hold_for_up(api, place, engine, engine.progress))
+        # Read under the Lease: the previous holder may have formed the instance or changed its members and roles.
         previous = read_status(api, place.namespace, place.instance)
-        # An interrupted destroy has deleted the `SlotAssignment`, which may not return to Pulumi's state.
-        finished = formed or bool(previous and previous.finished and not previous.destroying)
-        formed = formed or bool(previous and previous.formed)
-        session = open_session(declaration, formed=formed, patience_s=PATIENCE_S)
-        recorder = Recorder(api, place.namespace, place.instance, session.directory.workloads())
-        reporter = ProgressReporter(api, place, engine, tell, recorder, deadline)
-        # Keep the previous spec in the status until the capacity check has passed. If the check refuses the change, or
-        # this run is killed first, the cluster is unchanged.
-        previous_spec = previous.declared if previous else None
-        reporter.begin(previous, previous_spec or declaration.published(formed=False), formed=formed, finished=finished)
-        work = _Work(session, engine, lease, reporter, deadline)
-        try:
-            work.survey_room()
-            work.tell_agents(formed=formed)
-            drop_former_fields(api, place.namespace, session.directory.workloads())
-            reporter.keep(put_back_sizes(session.directory, session.spec.members))
-            reporter.keep(put_back_labels(api, pod_facts(session.directory, session.spec.everybody)))
-            view = work.bring_about()
-            warnings = await_settings(session, deadline=deadline.at, tell=tell, may_go_on=work.may_go_on)
-        except ValkeyctlError as error:
-            raise work.failed(error) from error
-        for line in warnings:
-            engine.warn(line)
-        return work.succeeded(view)
-
-
-@dataclass
-class _Work:
-    session: Session
-    engine: Engine
-    lease: Lease
-    account: ProgressReporter
-    deadline: Deadline
-    watch: PodWatch = field(init=False)
-    pods: PodReplacer = field(init=False)
-    roll: ClusterRollout = field(init=False)
-    room: CapacityCheck = field(init=False)
-    _slots_wait: bool = False
-    _no_room: bool = False
-    _seen: View | None = None
-    _loss_told: bool = False
-
-    def __post_init__(self) -> None:
-        session, reporter = self.session, self.account
-        self.watch = PodWatch(session.directory, lambda line: reporter.tell(f"{self.pods.progress}{line}"))
-        context = RolloutContext(
-            may_go_on=self.may_go_on,
-            did=lambda step: reporter.keep((step,)),
-            warn=self.engine.warn,
-            tell=reporter.tell,
-            replaced=self.watch.patience.forget,
-            deadline=self.deadline,
+        recorder = Recorder(api, place.namespace, place.instance, directory.workloads())
+        context = UpdateContext(
+            api,
+            engine,
+            lease,
+            previous,
+            formed=formed or bool(previous and previous.formed),
+            finished=formed or _has_finished(previous),
+            reporter=ProgressReporter(api, place, engine, recorder, deadline),
+            cleanup=cleanup,
         )
-        self.pods = PodReplacer(
-            session.api, session.place, session.directory, session.spec.members, session.spec.leaving, context
-        )
-        terms = Terms(session.declaration.parallel_shards, numbers_of(session.declaration.version))
-        self.roll = ClusterRollout(session, terms, self.pods, self.converge)
-        self.room = CapacityCheck(session.dialer, session.live_settings, self.engine.warn)
+        return _pause(topology, context, directory) if desired.paused else _reconcile(topology, context)
 
-    # --- Reconciliation ----------------------------------------------------------------------------------------------
 
-    def survey_room(self) -> None:
-        """Check that the slots to migrate fit into their target shards.
+def _publish(desired: Declaration, api: Api, *, formed: bool) -> None:
+    """Publish the desired state to the agents, which continue toward it if this update does not finish.
 
-        Raises Blocked if they do not. Call this before `tell_agents`, so that agents never receive an impossible spec.
-        """
-        session, declaration = self.session, self.session.declaration
-        if not declaration.new_layout:
-            return
-        if (keys := keys_that_fit(session)) is not None:
-            self.room.keys = keys
-        else:
-            lacks_capacity = self.room.survey(session.spec, observe(session.spec, session.directory(), session.dialer))
-            self._slots_wait = lacks_capacity and declaration.more_memory
+    Raises KubeError: the update must not continue while the agents have a different spec.
+    """
+    write_desired_state(api, desired.place.namespace, desired.published(formed=formed))
 
-    def tell_agents(self, *, formed: bool) -> None:
-        """Publish the desired state to the agents, which continue toward it if this run does not finish.
 
-        Raises KubeError: the update must not continue while the agents have a different spec.
-        """
-        place, declaration = self.session.place, self.session.declaration
-        write_desired_state(self.session.api, place.namespace, declaration.published(formed=formed))
-        if self.account.status.declared != (desired := declaration.published(formed=False)):
-            self.account.status = replace(self.account.status, declared=desired)
-            self.account.write()
+def _has_finished(status: InstanceStatus | None) -> bool:
+    # An interrupted destroy has deleted the dynamic resource, which may not return to Pulumi's state.
+    return status is not None and status.finished and not status.destroying
 
-    def bring_about(self) -> View:
-        """Reconcile the cluster and roll out its Pods. Return the final observed state."""
-        return self.roll.run(slots_wait=self._slots_wait)
 
-    def converge(self, spec: Spec, decide: Decide, at_most_s: float) -> View:
-        """Run the reconcile loop for at most `at_most_s` seconds, within the update's deadline.
+# ----------------------------------------------------------------------------------------------------------------------
+# A running instance.
 
-        Progress in a slot migration extends the deadline.
-        """
-        return converge(
-            spec,
-            self.session.directory,
-            self.session.dialer,
-            deadline_s=at_most_s,
-            deadline=self.deadline,
-            progress=self.progress,
-            may_go_on=self.may_go_on,
-            decide=lambda spec, view: self._decide(decide, spec, view),
-        )
 
-    def _decide(self, decide: Decide, spec: Spec, view: View) -> Plan:
-        """Return the plan of `decide`, and keep the view so that `may_go_on` can find unreachable members."""
-        self._seen = view
-        spec = replace(spec, no_room=self._no_room)
-        self.watch.patience.answered(view.nodes)
-        planned = decide(spec, with_blank(spec, view, self.session.directory))
-        # A return to the last Ready layout is always allowed, so only a new layout gets the capacity check.
-        return self.room.judge(spec, view, planned) if self.session.declaration.new_layout else planned
+def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
+    reconciler, reporter, engine = topology.start_update(context), context.reporter, context.engine
+    session, previous, spec = reconciler.session, context.previous, topology.desired.published(formed=False)
+    # Keep the previous spec in the status until `prepare` has passed: a cluster's capacity check may refuse the change,
+    # and a replication group must first leave the Sentinels that this spec names.
+    previous_spec = previous.declared if previous else None
+    reporter.begin(previous, previous_spec or spec, formed=context.formed, finished=context.finished)
+    try:
+        reconciler.prepare()
+        if reporter.status.declared != spec:
+            reporter.write(replace(reporter.status, declared=spec))
+        _publish(topology.desired, context.api, formed=context.formed)
+        drop_former_fields(context.api, session.place.namespace, session.directory.workloads())
+        reporter.record_steps(put_back_sizes(session.directory, session.spec.members))
+        reporter.record_steps(put_back_labels(context.api, pod_facts(session.directory, session.spec.everybody)))
+        reconciler.reconcile()
+        for warning in await_settings(
+            session, deadline=reporter.deadline.at, tell=engine.progress, may_go_on=reconciler.check_continue
+        ):
+            engine.warn(warning)
+        result = reconciler.finish()
+    except ValkeyctlError as error:
+        raise _report_failure(error, reconciler, reporter) from error
+    for condition in result.health.conditions:
+        if condition.type == DISKS and condition.status is Status.FALSE:
+            engine.warn(condition.message)
+    reporter.succeed(result.health, result.summary)
+    if not context.formed:
+        _publish(topology.desired, context.api, formed=True)
+    return {**result.outputs, "formed": True}
 
-    def may_go_on(self) -> None:
-        """Raise if the Pulumi CLI has exited, the Lease is lost, or a Pod is permanently stuck.
 
-        If a Pod lacks cluster capacity, scale drained shards to zero to free some.
-        """
-        self.engine.require()
-        self.lease.check()
-        if (view := self._seen) is not None:
-            spec = self.session.spec
-            missing = (entry.for_s for entry in view.missing.values())
-            state = ClusterState(spec, view)
-            if self.watch.look(missing, spec.everybody, lambda: state.awaited, spec.leaving):
-                self._no_room = True
-                self.account.keep(make_room(self.session.directory, state))
+def _report_failure(error: ValkeyctlError, reconciler: Reconciler, reporter: ProgressReporter) -> ValkeyctlError:
+    """Record the failure in the status, and return the error to show to the user."""
+    pods = reconciler.watch.facts(reconciler.session.spec.everybody)
+    try:
+        health, risk = reconciler.diagnose(error)
+    except ValkeyctlError:
+        return reporter.fail(error, Phase.UNREACHABLE, pods)
+    reporter.record_health(health)
+    return reporter.fail(error, health.phase, pods, risk)
 
-    def progress(self, now: Progress) -> None:
-        """Report progress and completed steps, and warn once if previously owned slots go to empty nodes."""
-        assigned_slots = any(step.step_type is AssignSlots for step in now.new)
-        if self.account.status.formed and not self._loss_told and assigned_slots:
-            self._loss_told = True
-            self.engine.warn(
-                "servers without data get slots that had an owner before: what these held is gone, functions too"
-            )
-        # A Ready cluster between two rollout steps is not the end of the update.
-        self.account.progress(now, self.pods.progress, more_to_do=self.roll.has_more_to_do)
 
-    # --- Results -----------------------------------------------------------------------------------------------------
+# ----------------------------------------------------------------------------------------------------------------------
+# A paused instance. `Preflight` has quiesced the servers, and Pulumi has scaled the StatefulSets to zero.
 
-    def succeeded(self, view: View) -> dict[str, Any]:
-        """Record the success in the status, and return the resource's outputs."""
-        if self.session.spec.leaving and not self.session.declaration.new_layout:
-            # Pulumi never deletes StatefulSets that are missing from its state, as after a scale-out that was killed
-            # and then reverted. If scaling them down fails now, the next `pulumi up` detects it as drift.
-            with suppress(ValkeyctlError):
-                state = ClusterState(self.session.spec, view)
-                self.account.keep(make_room(self.session.directory, state, sure_after_s=0.0))
-        health = report(self.session.spec, view)
-        facts = self.watch.facts(self.session.spec.members)
-        self._record(health, facts, formed=True)
-        for condition in health.conditions:
-            if condition.type == DISKS and condition.status is Status.FALSE:
-                self.engine.warn(condition.message)
-        self.account.end_well(health.phase, self._summary(health))
-        if not self.session.spec.formed:
-            self.tell_agents(formed=True)
-        return outputs_of(self.session, health, facts)
 
-    def failed(self, error: ValkeyctlError) -> ValkeyctlError:
-        """Record the failure in the status, and return the error to show to the user."""
-        spec = self.session.spec
-        facts, all_facts = self.watch.facts(spec.members), self.watch.facts(spec.everybody)
-        view = getattr(error, "view", None)
-        if not isinstance(view, View):
-            view = self._try_observe()
-        if view is None:
-            return self.account.end_badly(error, Phase.UNREACHABLE, all_facts)
-        health = report(spec, view)
-        self._record(health, facts, formed=self.account.status.formed)
-        return self.account.end_badly(
-            error, health.phase, all_facts, at_risk(ObservedCluster(spec, view), states(facts))
-        )
+def _pause(topology: Topology, context: UpdateContext, directory: Directory) -> dict[str, Any]:
+    """Publish the paused spec, wait until all Pods are gone, and return the outputs."""
+    api, previous, place = context.api, context.previous, topology.desired.place
+    recorder, spec = context.reporter.recorder, topology.desired.published(formed=False)
 
-    def _try_observe(self) -> View | None:
-        try:
-            return observe(self.session.spec, self.session.directory(), self.session.dialer)
-        except ValkeyctlError:
-            return None
+    def write(status: InstanceStatus) -> None:
+        write_status(api, place.namespace, place.instance, place.owner, status)
 
-    def _record(self, found: Report, facts: list[PodFacts], *, formed: bool) -> None:
-        self.account.record(
-            found.phase,
-            (*found.conditions, *(pod_conditions(facts) if facts else ())),
-            formed=formed,
-            primaries=dict(found.primaries),
-            server_version=found.server_version,
-            layout=describe_layout(found.layout) if any(found.layout) else None,
-        )
+    if previous is not None and previous.declared is not None and spec.replication is not None:
+        # Keep the previous Sentinel settings: on resume, those Sentinels must be updated if others take over.
+        spec = replace(spec, replication=replace(spec.replication, sentinel=previous.declared.watch))
+    status = replace(
+        previous or InstanceStatus(str(Phase.INITIALIZING)),
+        formed=context.formed,
+        finished=_has_finished(previous),
+        destroying=False,
+        declared=spec,
+        done=(),
+        failure="",
+        failure_details=FailureDetails(),
+        observer=context.reporter.observer,
+    )
+    write(status)
+    _publish(topology.desired, api, formed=context.formed)
+    try:
+        _await_pods_gone(context, directory, spec.shards)
+    except UpdateFailed as error:
+        with suppress(KubeError):  # A failed status write must not hide the original error.
+            write(replace(status, phase=str(Phase.DEGRADED), failure=error.problem, failure_of=status.observer))
+        recorder.phase(str(Phase.DEGRADED), error.problem, bad=True)
+        raise
+    status, condition = topology.finish_pause(api, status, context.engine), paused_condition(())
+    write(replace(status, phase=str(Phase.PAUSED), conditions=(condition,), finished=True, observed_at=""))
+    recorder.phase(str(Phase.PAUSED), condition.message, bad=False)
+    context.engine.info(f"{Phase.PAUSED}: all Pods have stopped")
+    return {
+        **health_outputs(Phase.PAUSED, (condition,), status.server_version),
+        **place_outputs(topology.desired),
+        **topology.paused_outputs(status),
+        "formed": status.formed,
+    }
 
-    def _summary(self, found: Report) -> str:
-        done = len(self.account.status.done)
-        spec = self.session.spec
-        return (
-            f"as declared: {so_many(spec.shards, 'shard')}, each with {so_many(spec.replicas, 'replica')}"
-            f" (Valkey {found.server_version}; {so_many(done, 'step')})"
-        )
+
+def _await_pods_gone(context: UpdateContext, directory: Directory, shards: int) -> None:
+    """Wait for the Pods of the desired shards. Pulumi deletes leftover Pods of removed shards only after this step."""
+    while pods := [pod for pod in directory.pods() if (member := directory.member_of(pod)) and member.shard < shards]:
+        context.check_interrupted()
+        if time.monotonic() >= context.reporter.deadline.at:
+            raise _pause_timed_out(directory, pods)
+        # No total is shown, because some Pods may have stopped before the first poll.
+        context.engine.waiting(f"{so_many(len(pods), 'Pod')} still stopping")
+        time.sleep(_POLL_INTERVAL_S)
+
+
+def _pause_timed_out(directory: Directory, pods: Sequence[Object]) -> UpdateFailed:
+    names = sorted(str(pod["metadata"]["name"]) for pod in pods)
+    members = [member for pod in pods if (member := directory.member_of(pod)) is not None]
+    problems = trouble([fact for fact in pod_facts(directory, sorted(members)) if fact.reason != TERMINATING])
+    more = f" and {len(names) - _MAX_LISTED_PODS} more" if len(names) > _MAX_LISTED_PODS else ""
+    return UpdateFailed(
+        f"{directory.instance} is not paused",
+        cause="; ".join((f"{', '.join(names[:_MAX_LISTED_PODS])}{more} did not stop in time", *problems)),
+        remedy=f"Find the cause with `kubectl -n {directory.namespace} describe pod {names[0]}`, then run `pulumi up` "
+        "again; it resumes where it stopped.",
+    )

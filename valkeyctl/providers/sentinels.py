@@ -39,11 +39,11 @@ class SentinelMonitorProvider(Provider):
         replaces = changed(olds, news, ("namespace", "set_name"))
         if replaces or is_unknown([news.get(key) for key in DECLARED_KEYS]):
             return dynamic.DiffResult(changes=True, replaces=replaces)
-        differs = bool(changed(olds, news, DECLARED_KEYS))
+        spec_changed = bool(changed(olds, news, DECLARED_KEYS))
         lines = to_do(news)
         for line in lines:
             engine().to_do(line)
-        return dynamic.DiffResult(changes=differs or bool(lines), replaces=replaces)
+        return dynamic.DiffResult(changes=spec_changed or bool(lines), replaces=replaces)
 
     def create_it(self, props: Props) -> dynamic.CreateResult:
         """Wait until every Sentinel responds and runs the current template; see `update_it`."""

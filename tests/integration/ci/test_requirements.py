@@ -27,7 +27,11 @@ def runs(python: Path, code: str, folder: Path) -> None:
 
 def test_the_program_and_its_pack_need_no_more_than_requirements_txt(tmp_path: Path) -> None:
     python = environment(tmp_path / "venv", "--require-hashes", "-r", "requirements.txt")
-    runs(python, "import settings, components, valkeyctl.cli.main, valkeyctl.providers.slots, policies.pack", CHECKOUT)
+    runs(
+        python,
+        "import settings, components, valkeyctl.cli.main, valkeyctl.providers.assignment, policies.pack",
+        CHECKOUT,
+    )
 
 
 def test_a_copied_pack_needs_no_more_than_its_own(tmp_path: Path) -> None:

@@ -18,9 +18,9 @@ from valkeyctl.kube.client import connect, path_of
 from valkeyctl.kube.labels import declared_name
 from valkeyctl.kube.status import read_status
 from valkeyctl.operations.preview import has_more_memory
-from valkeyctl.operations.progress import ConvergeFailed
+from valkeyctl.operations.progress import UpdateFailed
+from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
-from valkeyctl.providers.slots import SlotAssignmentProvider
 
 LITTLE, MUCH = "18000000", "90000000"
 DECLARED = path_of("v1", "configmaps", "valkey", declared_name("sessions"))
@@ -51,7 +51,7 @@ def test_it_is_told_by_the_preview_refused_by_up_and_can_be_taken_back(
     why = r"shard 0 would need about 2\d of 18 MB of `maxmemory`, and `noeviction` would reject writes"
     assert re.search(f"`up` will move no slot: .*{why}", capsys.readouterr().err)
     told = stage.fake.objects[DECLARED]
-    with pytest.raises(ConvergeFailed, match=why):
+    with pytest.raises(UpdateFailed, match=why):
         stage.update(slots=MOST_TO_ONE, settings=little)
     assert stage.fake.objects[DECLARED] == told, "the agents keep the instance as it was"
     status = read_status(connect(stage.fake.kubeconfig, None), "valkey", "sessions")

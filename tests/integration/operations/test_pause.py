@@ -20,10 +20,10 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.client import connect
 from valkeyctl.kube.desired_state import DesiredState, read_desired_state
 from valkeyctl.operations import pause
-from valkeyctl.operations.progress import ConvergeFailed
+from valkeyctl.operations.progress import UpdateFailed
+from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
 from valkeyctl.providers.shard_guard import ShardGuardProvider
-from valkeyctl.providers.slots import SlotAssignmentProvider
 
 __all__ = ["scene"]
 
@@ -351,7 +351,7 @@ def test_made_paused_it_is_formed_when_it_comes(scene: Scene) -> None:
 def test_pods_that_stay_are_named(formed: tuple[Scene, dict[str, Any]]) -> None:
     scene, outs = formed
     inputs = scene.props(persistent=True, paused=True, timeout_s=1.0)
-    with pytest.raises(ConvergeFailed, match=r"sessions is not paused: sessions-s0-0, .* and 2 more haven't stopped"):
+    with pytest.raises(UpdateFailed, match=r"sessions is not paused: sessions-s0-0, .* and 2 more haven't stopped"):
         SlotAssignmentProvider().update("id", outs, inputs)
     assert scene.status["phase"] == "Degraded"
     assert "haven't stopped" in scene.status["failure"]

@@ -24,12 +24,13 @@ from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.kube.discovery import Directory
 from valkeyctl.kube.errors import KubeError
-from valkeyctl.operations import pod_wait, rollout, update
+from valkeyctl.operations import pod_wait, rollout
 from valkeyctl.operations.pod_wait import make_room
 from valkeyctl.operations.preflight import steps as preflight_steps
-from valkeyctl.operations.progress import ConvergeFailed, ProgressReporter
+from valkeyctl.operations.progress import ProgressReporter, UpdateFailed
+from valkeyctl.operations.topology import cluster as cluster_topology
+from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
-from valkeyctl.providers.slots import SlotAssignmentProvider
 
 PASSWORD = "very-secret-password"  # noqa: S105 - of these servers alone
 SECRET = "/api/v1/namespaces/valkey/secrets/sessions-auth"  # noqa: S105 - a path
@@ -165,7 +166,7 @@ def test_a_stuck_roll_stops_at_the_first_pod_and_a_corrected_one_mends_it_though
     monkeypatch.setitem(pod_wait.STUCK_POD_TIMEOUT_S, why[0], 0.5)
     monkeypatch.setattr(pod_wait, "POD_CHECK_INTERVAL_S", 0.2)
     stage.sets.declare(BAD)
-    with pytest.raises(ConvergeFailed) as raised:
+    with pytest.raises(UpdateFailed) as raised:
         stage.update(workload_revision=BAD)
     told = str(raised.value)
     assert "Pods cannot start: sessions-s0-1" in told, "it ended over that, and not when its time was up"
@@ -209,7 +210,7 @@ def test_a_server_that_refused_a_setting_gets_a_new_pod_once_that_is_corrected(s
 def test_a_roll_that_was_stopped_goes_on(stage: Stage) -> None:
     stage.sets.declare("r2")
     stage.sets.broken = lambda _revision: ("PodInitializing", "") if len(stage.sets.made) >= 3 else ("", "")
-    with pytest.raises(ConvergeFailed):
+    with pytest.raises(UpdateFailed):
         stage.update(workload_revision="r2", timeout_s=15.0)
     assert sorted(stage.sets.revisions().values()) == [GOOD] * 3 + ["r2"] * 3, "two are new, and one is stuck"
     stage.sets.broken = lambda _revision: ("", "")
@@ -224,7 +225,7 @@ def test_a_roll_that_was_stopped_goes_on(stage: Stage) -> None:
 def test_a_roll_that_is_stopped_after_each_step_is_finished(
     fake: FakeApi, monkeypatch: pytest.MonkeyPatch, line: str
 ) -> None:
-    keep = ProgressReporter.keep
+    keep = ProgressReporter.record_steps
 
     def keep_and_stop(account: ProgressReporter, steps: Sequence[CompletedStep]) -> None:
         keep(account, steps)
@@ -235,7 +236,7 @@ def test_a_roll_that_is_stopped_after_each_step_is_finished(
         stage.sets.declare("r2")
         stops = 0
         with Writer(stage.fleet) as writer:
-            monkeypatch.setattr(ProgressReporter, "keep", keep_and_stop)
+            monkeypatch.setattr(ProgressReporter, "record_steps", keep_and_stop)
             while stops < 20:
                 try:
                     stage.update(workload_revision="r2")
@@ -269,7 +270,7 @@ def test_a_budget_that_never_agrees_ends_it(stage: Stage, monkeypatch: pytest.Mo
     monkeypatch.setattr(rollout, "EVICTION_TIMEOUT_S", 1.0)
     stage.fake.budget = lambda _path: "The disruption budget theirs needs 6 healthy pods and has 6 currently"
     stage.sets.declare("r2")
-    with pytest.raises(ConvergeFailed, match=r"sessions-s0-1 was refused for 1 s.*budget theirs") as raised:
+    with pytest.raises(UpdateFailed, match=r"sessions-s0-1 was refused for 1 s.*budget theirs") as raised:
         stage.update(workload_revision="r2")
     assert "kubectl get pods" in str(raised.value)
     assert set(stage.sets.revisions().values()) == {GOOD}
@@ -310,7 +311,7 @@ def test_shards_leave_though_the_replicas_that_need_their_room_arent_there(
             sets.publish(new, GOOD)
         return told
 
-    monkeypatch.setattr(update, "make_room", then_it_fits)
+    monkeypatch.setattr(cluster_topology, "make_room", then_it_fits)
     assert single.update()["phase"] == "Ready"
 
 
@@ -330,7 +331,7 @@ def test_a_shard_that_pulumi_does_not_know_stops_running(
         stage.fake.put(f"{PODS}/sessions-{stray}", unschedulable(3, 0, "0/3 nodes are available"))
     capsys.readouterr()
     assert SlotAssignmentProvider().diff("id", stage.outs, stage.inputs()).changes
-    assert "to do: sessions-s3: stop its Pods; the shard isn't declared, and has left" in capsys.readouterr().err
+    assert "to do: scale StatefulSet sessions-s3 to 0" in capsys.readouterr().err
     stage.update()
     assert stage.fake.objects[f"{SETS}/sessions-s3"]["spec"]["replicas"] == 0
     stage.fake.remove(f"{PODS}/sessions-s3-0")
@@ -355,7 +356,7 @@ def test_a_controller_that_takes_no_notice_is_told_of(stage: Stage, monkeypatch:
     monkeypatch.setattr(rollout, "CONTROLLER_TIMEOUT_S", 0.5)
     one = stage.fake.objects[f"{SETS}/sessions-s1"]
     one["metadata"]["generation"], one["status"]["observedGeneration"] = 2, 1
-    with pytest.raises(ConvergeFailed, match="did not observe sessions-s1"):
+    with pytest.raises(UpdateFailed, match="did not observe sessions-s1"):
         stage.update(workload_revision="r2")
 
 

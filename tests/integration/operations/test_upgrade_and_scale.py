@@ -17,9 +17,9 @@ from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.plan import Done
 from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.dataplane.view import View
-from valkeyctl.operations.progress import ConvergeFailed
+from valkeyctl.operations.progress import UpdateFailed
+from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
-from valkeyctl.providers.slots import SlotAssignmentProvider
 
 NEW = "r2"
 
@@ -128,6 +128,6 @@ def test_where_the_older_version_is_declared_the_way_out_is_named(older: Stage) 
     moved_first(older)
     older.fleet.spec = Spec("sessions", 2, 1, planned_layout(2), formed=True)
     older.sets.declare(GOOD)
-    with pytest.raises(ConvergeFailed) as raised:
+    with pytest.raises(UpdateFailed) as raised:
         older.update(version="8.1.8")
     assert 'Run `pulumi up` with `version: "9.1"` and `shards: 2`' in str(raised.value)

@@ -20,7 +20,7 @@ from tests.integration.operations.stateful_sets import StatefulSets
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube import discovery, endpointslices, replication
-from valkeyctl.providers.failover import PrimaryAssignmentProvider
+from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 
 PASSWORD = "very-secret-password"  # noqa: S105 - only for the test servers
 SECRET = "/api/v1/namespaces/valkey/secrets/sessions-auth"  # noqa: S105 - a path

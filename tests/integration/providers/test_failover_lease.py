@@ -27,7 +27,7 @@ from valkeyctl.kube.primary_lease import (
 )
 from valkeyctl.kube.status import read_status
 from valkeyctl.operations import switchover
-from valkeyctl.operations.progress import ConvergeFailed
+from valkeyctl.operations.progress import UpdateFailed
 from valkeyctl.operations.props import declaration_of
 from valkeyctl.operations.switchover import free_former_lease
 
@@ -168,7 +168,7 @@ def test_nobody_is_promoted_past_the_holder(stage: Stage) -> None:
     with Agents(stage):
         stage.create()
     stage.dataset.kill(FIRST)
-    with pytest.raises(ConvergeFailed, match="it is decided who the primary is"):
+    with pytest.raises(UpdateFailed, match="it is decided who the primary is"):
         stage.update(timeout_s=2.0)
     assert {stage.dataset.told(member)["role"] for member in (SECOND, THIRD)} == {"slave"}
 
@@ -181,10 +181,10 @@ def test_newer_writes_of_a_lost_primary_are_given_up_by_consent_alone(
     with Agents(stage) as agents:
         stage.create()
         stage.dataset.kill(FIRST)
-        with pytest.raises(ConvergeFailed, match=r"s0-0 may have unreplicated writes.*`allowDataLoss: true`"):
+        with pytest.raises(UpdateFailed, match=r"s0-0 may have unreplicated writes.*`allowDataLoss: true`"):
             stage.update(timeout_s=5.0)
         assert agents.promoted == [FIRST]
-        with pytest.raises(ConvergeFailed, match="s0-0: wait until it answers"):
+        with pytest.raises(UpdateFailed, match="s0-0: wait until it answers"):
             stage.update(timeout_s=5.0, allow_data_loss=True)
         assert agents.promoted == [FIRST, SECOND]
     assert stage.dataset.told(THIRD)["master_host"] == stage.dataset.servers[SECOND].host
@@ -202,7 +202,7 @@ def test_an_only_candidate_is_replaced_by_consent_and_when_no_node_has_its_pod(
     stage.dataset.kill(FIRST)
 
     def holder(*, consent: bool) -> str:
-        with pytest.raises(ConvergeFailed):
+        with pytest.raises(UpdateFailed):
             stage.update(timeout_s=4.0, allow_data_loss=consent)
         return str(stage.fake.objects[LEASE]["spec"]["holderIdentity"])
 
@@ -216,7 +216,7 @@ def test_a_wish_that_nobody_fulfils_is_taken_back_and_told(stage: Stage, monkeyp
     monkeypatch.setattr(switchover, "HANDOVER_S", 1.0)
     with Agents(stage):
         stage.create()
-    with pytest.raises(ConvergeFailed, match="switchover from s0-0 to s0-1 did not finish"):
+    with pytest.raises(UpdateFailed, match="switchover from s0-0 to s0-1 did not finish"):
         stage.update(primary_ordinal=1.0)
     assert "valkeyctl/primary-wish" not in stage.fake.objects[LEASE]["metadata"]["annotations"]
 
@@ -282,7 +282,7 @@ def test_the_disk_of_a_silent_holder_is_given_up_by_consent_alone(
     ignore_leases(stage, SECOND, THIRD)
     stage.dataset.kill(FIRST)
     for consent, holder in ((False, "sessions-s0-0"), (True, "")):
-        with pytest.raises(ConvergeFailed):
+        with pytest.raises(UpdateFailed):
             stage.update(timeout_s=4.0, allow_data_loss=consent)
         assert stage.fake.objects[LEASE]["spec"]["holderIdentity"] == holder
 
@@ -330,12 +330,12 @@ def test_who_is_promoted_without_it_keeps_the_role_when_the_change_is_taken_back
     with Agents(stage):
         stage.create()
     stage.dataset.kill(FIRST)
-    with pytest.raises(ConvergeFailed, match="s0-0"):
+    with pytest.raises(UpdateFailed, match="s0-0"):
         stage.update(automatic_failover_s=None, timeout_s=15.0)
     assert "master" in {stage.dataset.told(member)["role"] for member in (SECOND, THIRD)}
     assert stage.fake.objects[LEASE]["spec"]["holderIdentity"] == ""
     # Where an agent has promoted it, the Lease is as it was.
     stage.fake.objects[LEASE]["spec"]["holderIdentity"] = "sessions-s0-0/token"
-    with pytest.raises(ConvergeFailed, match="s0-0"):
+    with pytest.raises(UpdateFailed, match="s0-0"):
         stage.update(timeout_s=6.0)
     assert not stage.fake.objects[LEASE]["spec"]["holderIdentity"].startswith("sessions-s0-0")

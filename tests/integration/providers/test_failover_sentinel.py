@@ -24,9 +24,9 @@ from tests.unit.kube.pod_builders import PODS, SETS
 from valkeyctl.dataplane.errors import DeadlineExceeded
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.labels import REVISION_ANNOTATION
-from valkeyctl.operations.progress import ConvergeFailed
+from valkeyctl.operations.progress import UpdateFailed
 from valkeyctl.operations.sentinel_rollout import sentinel_set_of
-from valkeyctl.providers.failover import PrimaryAssignmentProvider
+from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
 from valkeyctl.providers.sentinels import SentinelMonitorProvider
 
@@ -279,7 +279,7 @@ def test_sentinels_that_stay_and_can_not_be_told_end_an_up_as_any_failure_does(
     referred = {**sentinel(), "own": False}
     stage.create(sentinel=referred)
     sentinels.servers[0].kill()
-    with pytest.raises(ConvergeFailed, match="couldn't be told to monitor") as raised:
+    with pytest.raises(UpdateFailed, match="couldn't be told to monitor") as raised:
         stage.update(**TO_REPLICA)
     assert "See that all Sentinels answer" in str(raised.value)
     status = json.loads(json.dumps(stage.fake.objects[STATUS]["data"]))

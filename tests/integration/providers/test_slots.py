@@ -29,10 +29,11 @@ from valkeyctl.kube.client import connect
 from valkeyctl.kube.desired_state import read_desired_state
 from valkeyctl.kube.errors import LeaseHeld
 from valkeyctl.operations import drift, pod_wait
-from valkeyctl.operations.progress import ConvergeFailed
+from valkeyctl.operations.progress import UpdateFailed
 from valkeyctl.operations.scale_in import ShardStillNeeded
+from valkeyctl.operations.topology import cluster as topology
+from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.shard_guard import ShardGuardProvider
-from valkeyctl.providers.slots import SlotAssignmentProvider
 
 OWNER, PASSWORD = "acme/valkey/prod/sessions", "very-secret-password"
 SECRET = "/api/v1/namespaces/valkey/secrets/sessions-auth"  # noqa: S105 - a path
@@ -161,7 +162,7 @@ def test_a_machine_that_is_busy_for_a_moment_is_no_drift(scene: Scene, monkeypat
     def deaf_at_first(spec: Spec, endpoints: Any, dialer: Any, **named: Any) -> View:
         return observe(spec, endpoints, DirectDialer(Credentials()) if next(looks) else dialer, **named)
 
-    monkeypatch.setattr(drift, "observe", deaf_at_first)
+    monkeypatch.setattr(topology, "observe", deaf_at_first)
     assert SlotAssignmentProvider().read("valkey/sessions", outs).outs == outs
     assert (
         SlotAssignmentProvider()
@@ -250,7 +251,7 @@ def test_a_preview_of_members_that_are_all_silent_ends_soon_and_says_so(
         server.freeze()
     try:
         told = scene.told(capsys, outs, shards=4.0)
-        monkeypatch.setattr(drift, "BRIEFLY_S", 0.3)
+        monkeypatch.setattr(drift, "BRIEF_TIMEOUT_S", 0.3)
         sooner = scene.told(capsys, outs, shards=4.0)
     finally:
         for server in scene.fleet.servers.values():
@@ -310,7 +311,7 @@ def test_a_pod_that_fits_nowhere_ends_it_at_its_deadline_with_name_and_reason(sc
     scene.publish(missing)
     scene.fake.put(f"{PODS}/sessions-s2-1", unschedulable(2, 1, "0/3 nodes are available: 3 Insufficient cpu."))
     began = time.monotonic()
-    with pytest.raises(ConvergeFailed) as raised:
+    with pytest.raises(UpdateFailed) as raised:
         scene.create(timeout_s=6.0)
     assert 5 < time.monotonic() - began < TIMEOUT_S
     told = str(raised.value)
@@ -341,7 +342,7 @@ def test_pods_that_no_waiting_heals_end_it_before_the_deadline(scene: Scene, mon
     stuck = pod(0, 1, podIP=None, containerStatuses=waiting("ImagePullBackOff", "no such image"))
     scene.fake.put(f"{PODS}/sessions-s0-1", stuck)
     began = time.monotonic()
-    with pytest.raises(ConvergeFailed, match=r"sessions-s0-1: ImagePullBackOff \(no such image\)"):
+    with pytest.raises(UpdateFailed, match=r"sessions-s0-1: ImagePullBackOff \(no such image\)"):
         scene.create(timeout_s=LONG_WAIT_S)
     assert time.monotonic() - began < TIMEOUT_S
 
@@ -433,7 +434,7 @@ def test_guards_hold_their_shards_until_the_instance_goes(scene: Scene) -> None:
     # One that fails brings no topology into Pulumi's state, which could let the shards go: so they go without it.
     SlotAssignmentProvider().delete("valkey/sessions", outs)
     scene.fleet.stop(Member(1, 0), Member(1, 1))
-    with pytest.raises(ConvergeFailed):
+    with pytest.raises(UpdateFailed):
         scene.create(timeout_s=3.0)
     ShardGuardProvider().delete("id", guard)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from valkeyctl.dataplane.plan import Blocked, Done, PlanLine, Round
-from valkeyctl.operations.drift import Observation, Partial, what_is_at_stake
+from valkeyctl.operations.topology.base import Observation, PartialPlan, data_loss_blocker
 
 GONE, OTHER = Blocked("slots 0-5460 have no owner", "Set `allowDataLoss: true`."), Blocked("a stranger", "")
 
@@ -20,17 +20,17 @@ GONE, OTHER = Blocked("slots 0-5460 have no owner", "Set `allowDataLoss: true`."
     ],
 )
 def test_at_stake_is_what_only_consent_gets_past(
-    alone: Done | Blocked | Partial, consenting: Done | Blocked | Partial, expected: Blocked | None
+    alone: Done | Blocked | PartialPlan, consenting: Done | Blocked | PartialPlan, expected: Blocked | None
 ) -> None:
-    assert what_is_at_stake(lambda consent: consenting if consent else alone) == expected
+    assert data_loss_blocker(lambda consent: consenting if consent else alone) == expected
 
 
 def test_a_preview_tells_the_loss_once() -> None:
     seen = Observation(
-        right=False,
+        up_to_date=False,
         todo=(PlanLine("any text", blocked=GONE), PlanLine(GONE.reason), PlanLine("other", blocked=OTHER)),
-        at_stake=GONE,
+        data_loss=GONE,
     )
     assert seen.steps == (GONE.reason, "other")
-    assert GONE.reason in seen.loss(consent=True)
-    assert GONE.remedy in seen.loss(consent=False)
+    assert GONE.reason in seen.describe_data_loss(allowed=True)
+    assert GONE.remedy in seen.describe_data_loss(allowed=False)

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from pulumi.runtime import rpc
 
-from valkeyctl.operations.preview import foretell, foretell_sentinels, foretell_settings
+from valkeyctl.operations.preview import describe_config_changes, describe_sentinel_changes, foretell
 
 
 def limited(maxmemory: int, policy: str = "noeviction") -> dict[str, Any]:
@@ -19,12 +19,12 @@ def limited(maxmemory: int, policy: str = "noeviction") -> dict[str, Any]:
         (
             limited(200),
             limited(100),
-            "lower maxmemory to 100 bytes (200 before): a server that holds more refuses writes",
+            "from 200 to 100 bytes: a server above the new limit rejects writes",
         ),
-        (limited(0), limited(100), "(no limit before)"),
-        ({"settings": {"hz": "10"}}, limited(100), "(no limit before)"),
-        (limited(200, "allkeys-lru"), limited(100, "allkeys-lru"), "deletes keys at once, by allkeys-lru"),
-        ({**limited(200), "shards": 3}, {**limited(100), "shards": 6}, "; add shards first, and lower it after that"),
+        (limited(0), limited(100), "from no limit to"),
+        ({"settings": {"hz": "10"}}, limited(100), "from no limit to"),
+        (limited(200, "allkeys-lru"), limited(100, "allkeys-lru"), "evicts keys immediately (allkeys-lru)"),
+        ({**limited(200), "shards": 3}, {**limited(100), "shards": 6}, "; add the shards first"),
     ],
 )
 def test_less_is_told(olds: dict[str, Any], news: dict[str, Any], told: str) -> None:
@@ -55,12 +55,12 @@ def sized(replicas: Any, shards: Any = 3.0, **more: Any) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("olds", "news", "told"),
     [
-        (sized(0.0), sized(1.0), "add s0-1, s1-1, s2-1: each copies all that its primary has"),
+        (sized(0.0), sized(1.0), "add replicas s0-1, s1-1, s2-1 (full sync"),
         # New shards, and those that go, are told of with their slots.
-        (sized(1.0, 2.0), sized(2.0, 3.0), "add s0-2, s1-2: each copies"),
-        (sized(1.0, 3.0), sized(2.0, 2.0), "add s0-2, s1-2: each copies"),
-        (sized(1.0, None), sized(2.0, None), "add s0-2: it copies all that its primary has"),
-        (sized(0.0, 9.0), sized(1.0, 9.0), "s7-1 and 1 more: each"),
+        (sized(1.0, 2.0), sized(2.0, 3.0), "add replicas s0-2, s1-2 ("),
+        (sized(1.0, 3.0), sized(2.0, 2.0), "add replicas s0-2, s1-2 ("),
+        (sized(1.0, None), sized(2.0, None), "add replica s0-2 (full sync"),
+        (sized(0.0, 9.0), sized(1.0, 9.0), "s7-1 and 1 more ("),
     ],
 )
 def test_new_copies_are_told(olds: dict[str, Any], news: dict[str, Any], told: str) -> None:
@@ -86,15 +86,27 @@ def test_no_new_copies_are_not(olds: dict[str, Any], news: dict[str, Any]) -> No
 @pytest.mark.parametrize(
     ("olds", "news", "told"),
     [
-        ({"version": "8.1.8"}, {"version": "9.1.2"}, "upgrade from Valkey 8.1.8 to 9.1.2, .* once a primary runs it"),
+        ({"version": "8.1.8"}, {"version": "9.1.2"}, "upgrade Valkey from 8.1.8 to 9.1.2, .* once a primary runs it"),
         ({"version": "8.1.8"}, {"version": "9.1.2", "storage": {"size": "1Gi"}}, "upgrade .* once a server runs it"),
-        ({"version": "9.1.1"}, {"version": "9.1.2"}, "go from Valkey 9.1.1 to 9.1.2"),
+        ({"version": "9.1.1"}, {"version": "9.1.2"}, "change Valkey from 9.1.1 to 9.1.2"),
         # An upgrade that is taken back in time.
-        ({"version": "9.1.2"}, {"version": "8.1.8"}, "go from Valkey 9.1.2 to 8.1.8"),
-        ({"architecture": "replica"}, {"architecture": "failover"}, "go from `replica` to `failover`, .* from then on"),
-        ({"architecture": "failover"}, {"architecture": "replica"}, "go from `failover` to `replica`, .*`-rw`"),
-        (sized(1.0, 4.0), sized(1.0, 3.0), "delete the Pods of s3, last of all, .* any more"),
-        (sized(1.0, 5.0), sized(1.0, 3.0, storage={"size": "1Gi"}), "delete the Pods of s3, s4, .*`reclaimPolicy`"),
+        ({"version": "9.1.2"}, {"version": "8.1.8"}, "change Valkey from 9.1.2 to 8.1.8"),
+        (
+            {"architecture": "replica"},
+            {"architecture": "failover"},
+            "change the architecture from `replica` to `failover`, .* start monitoring it",
+        ),
+        (
+            {"architecture": "failover"},
+            {"architecture": "replica"},
+            "change the architecture from `failover` to `replica`, .*`-rw` Service",
+        ),
+        (sized(1.0, 4.0), sized(1.0, 3.0), "delete the Pods of s3 after .* have migrated"),
+        (
+            sized(1.0, 5.0),
+            sized(1.0, 3.0, storage={"size": "1Gi"}),
+            "delete the Pods of s3, s4 after .*`reclaimPolicy`.*",
+        ),
     ],
 )
 def test_what_the_instance_becomes_is_told(olds: dict[str, Any], news: dict[str, Any], told: str) -> None:
@@ -125,7 +137,7 @@ def having(live: Any = None, restart: Any = None, **more: Any) -> dict[str, Any]
     [
         (having({"hz": "10"}), having({"hz": "20"}), ["apply live: hz '20'"]),
         (having(), having({"save": "", "hz": "20"}), ["apply live: hz '20', save ''"]),
-        (having({"hz": "20"}), having(), ["apply live: hz back to the server's default"]),
+        (having({"hz": "20"}), having(), ["apply live: hz (reset to the default)"]),
         (
             having({"maxmemory": "100"}, workload_revision="r1"),
             having({"maxmemory": "200"}, workload_revision="r2"),
@@ -138,7 +150,7 @@ def having(live: Any = None, restart: Any = None, **more: Any) -> dict[str, Any]
             having({"hz": "10"}, {"tcp-backlog": "9"}),
             having({"timeout": "5"}, {"databases": "4"}),
             [
-                "apply live: hz back to the server's default, timeout '5'",
+                "apply live: hz (reset to the default), timeout '5'",
                 "replace Pods to change databases, tcp-backlog",
             ],
         ),
@@ -150,7 +162,7 @@ def having(live: Any = None, restart: Any = None, **more: Any) -> dict[str, Any]
     ],
 )
 def test_settings_that_change_are_told(olds: dict[str, Any], news: dict[str, Any], told: list[str]) -> None:
-    assert list(foretell_settings(olds, news)) == told
+    assert list(describe_config_changes(olds, news)) == told
 
 
 @pytest.mark.parametrize(
@@ -169,7 +181,7 @@ def test_settings_that_change_are_told(olds: dict[str, Any], news: dict[str, Any
     ids=["as it was", "moved", "the component's own", "pauses", "wakes", "unknown", "not kept", "not declared"],
 )
 def test_settings_that_nobody_changes_on_running_servers_are_not(olds: dict[str, Any], news: dict[str, Any]) -> None:
-    assert list(foretell_settings(olds, news)) == []
+    assert list(describe_config_changes(olds, news)) == []
 
 
 def watched(**changes: Any) -> dict[str, Any]:
@@ -179,8 +191,8 @@ def watched(**changes: Any) -> dict[str, Any]:
 
 def test_how_sentinels_watch_is_told_where_it_changes() -> None:
     changed = watched(replicas=5, quorum=3, down_after_ms=2000)
-    assert list(foretell_sentinels(watched(), changed)) == [
-        "have the Sentinels watch by quorum 3 (2 before), downAfterMilliseconds 2000 (5000 before)"
+    assert list(describe_sentinel_changes(watched(), changed)) == [
+        "reconfigure the Sentinels: quorum 2 -> 3, downAfterMilliseconds 5000 -> 2000"
     ]
 
 
@@ -198,4 +210,4 @@ def test_how_sentinels_watch_is_told_where_it_changes() -> None:
     ids=["as it was", "new", "they come", "they go", "unknown", "pauses", "wakes"],
 )
 def test_how_they_watch_is_not_told_elsewhere(olds: dict[str, Any], news: dict[str, Any]) -> None:
-    assert list(foretell_sentinels(olds, news)) == []
+    assert list(describe_sentinel_changes(olds, news)) == []

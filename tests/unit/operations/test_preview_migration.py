@@ -9,11 +9,12 @@ from pulumi.runtime import rpc
 
 from valkeyctl.dataplane.progress import MB, Weight
 from valkeyctl.dataplane.slots import SlotSet, describe_layout, planned_layout
-from valkeyctl.operations.preview import planned_moves, told_moves, told_strays
+from valkeyctl.operations.preview import describe_migration, describe_misplaced_slots, planned_moves
 
 THREE = planned_layout(3)
 FOUR = planned_layout(4, THREE)
-OUT = "move 4096 slots: s0 5461 => 4096, s1 5461 => 4096, s2 5462 => 4096, s3 0 => 4096"
+OUT = "scale out 3 -> 4 shards: migrate 4,096 slots"
+COUNTS = "slots per shard: s0 5461 -> 4096, s1 5461 -> 4096, s2 5462 -> 4096, s3 0 -> 4096"
 
 
 def props(*layout: SlotSet) -> dict[str, Any]:
@@ -27,45 +28,50 @@ def held(slots: SlotSet, **more: Any) -> Weight:
 def test_a_scale_out_is_told_with_what_moves() -> None:
     moving = planned_moves(props(*THREE), props(*FOUR))
     assert moving == FOUR[3]
-    assert told_moves(props(*THREE), props(*FOUR), held(moving)) == f"{OUT}; they hold 8,192 keys, about 410 MB"
+    assert describe_migration(props(*THREE), props(*FOUR), held(moving)) == (
+        f"{OUT} (8,192 keys, about 410 MB); {COUNTS}"
+    )
 
 
 def test_a_scale_in_is_told_with_what_the_leaving_shard_holds() -> None:
     moving = planned_moves(props(*FOUR), props(*THREE))
     assert moving == FOUR[3]
-    assert told_moves(props(*FOUR), props(*THREE), held(moving)) == (
-        "move 4096 slots: s0 4096 => 5461, s1 4096 => 5461, s2 4096 => 5462, s3 4096 => 0; "
-        "they hold 8,192 keys, about 410 MB"
+    assert describe_migration(props(*FOUR), props(*THREE), held(moving)) == (
+        "scale in 4 -> 3 shards: migrate 4,096 slots (8,192 keys, about 410 MB); "
+        "slots per shard: s0 4096 -> 5461, s1 4096 -> 5461, s2 4096 -> 5462, s3 4096 -> 0"
     )
 
 
 def test_what_cannot_be_asked_is_told_as_unknown() -> None:
     before, after = props(*THREE), props(*FOUR)
-    assert told_moves(before, after) == f"{OUT}; what they hold can't be asked now"
-    assert told_moves(before, after, Weight(unknown=FOUR[3])) == (f"{OUT}; size unknown: their owners are unreachable")
+    assert describe_migration(before, after) == f"{OUT} (size unknown: the servers did not respond); {COUNTS}"
+    assert describe_migration(before, after, Weight(unknown=FOUR[3])) == (
+        f"{OUT} (size unknown: their primaries did not respond); {COUNTS}"
+    )
     silent = THREE[1] & FOUR[3]
-    assert told_moves(before, after, held(FOUR[3] - silent, unknown=silent)) == (
-        f"{OUT}; 2731 of them hold 5,462 keys, about 273 MB; the owners of the other 1365 are unreachable"
+    assert describe_migration(before, after, held(FOUR[3] - silent, unknown=silent)) == (
+        f"{OUT} (2,731 of them hold 5,462 keys, about 273 MB; the primaries of the other 1,365 did not respond); "
+        f"{COUNTS}"
     )
 
 
 def test_what_an_interrupted_up_has_moved_already_is_told() -> None:
     done = FOUR[3].lowest(1000)
-    assert told_moves(props(*THREE), props(*FOUR), held(FOUR[3] - done), done=done) == (
-        f"{OUT}; 1000 of them have moved already; they hold 6,192 keys, about 310 MB"
+    assert describe_migration(props(*THREE), props(*FOUR), held(FOUR[3] - done), migrated=done) == (
+        f"{OUT} (1,000 already migrated; 6,192 keys, about 310 MB); {COUNTS}"
     )
 
 
 def test_of_many_shards_the_first_are_told() -> None:
-    told = told_moves(props(*planned_layout(3)), props(*planned_layout(12, planned_layout(3))), Weight())
-    assert told.startswith("move 12286 slots: s0 5461 => 1366, ")
-    assert told.endswith("s7 0 => 1365, and 4 more")
+    told = describe_migration(props(*planned_layout(3)), props(*planned_layout(12, planned_layout(3))), Weight())
+    assert told.startswith("scale out 3 -> 12 shards: migrate 12,286 slots; slots per shard: s0 5461 -> 1366, ")
+    assert told.endswith("s7 0 -> 1365 and 4 more")
 
 
 def test_one_slot_is_one_slot() -> None:
     slots = {"s0": "0-5461", "s1": "5462-10921", "s2": "10922-16383"}
-    assert told_moves(props(*THREE), {"layout": slots}, held(SlotSet.span(5461, 5461))) == (
-        "move 1 slot: s0 5461 => 5462, s1 5461 => 5460; they hold 2 keys, less than 1 MB"
+    assert describe_migration(props(*THREE), {"layout": slots}, held(SlotSet.span(5461, 5461))) == (
+        "rebalance: migrate 1 slot (2 keys, less than 1 MB); slots per shard: s0 5461 -> 5462, s1 5461 -> 5460"
     )
 
 
@@ -76,11 +82,11 @@ def test_one_slot_is_one_slot() -> None:
 )
 def test_what_moves_nothing_or_is_not_known_is_not_told(before: dict[str, Any], after: dict[str, Any]) -> None:
     assert not planned_moves(before, after)
-    assert told_moves(before, after, Weight()) == ""
+    assert describe_migration(before, after, Weight()) == ""
 
 
 def test_slots_that_are_elsewhere_than_declared_are_told_too() -> None:
-    assert told_strays(held(SlotSet.span(0, 9))) == (
-        "move 10 slots that are with another shard than declared; they hold 20 keys, about 1 MB"
+    assert describe_misplaced_slots(held(SlotSet.span(0, 9))) == (
+        "restore the slot layout: migrate 10 slots (20 keys, about 1 MB)"
     )
-    assert told_strays(Weight()) == ""
+    assert describe_misplaced_slots(Weight()) == ""

@@ -34,7 +34,7 @@ from valkeyctl.kube.errors import ApiBusy
 from valkeyctl.kube.pod_diagnosis import advice, trouble, why_silent
 from valkeyctl.kube.pods import PodFacts, evict
 from valkeyctl.kube.status import FailureDetails, InstanceStatus, read_status
-from valkeyctl.operations import paused, update
+from valkeyctl.operations import update
 from valkeyctl.operations.progress import ProgressReporter
 from valkeyctl.operations.props import Place
 from valkeyctl.operations.switchover import LeaseMode, SentinelMode
@@ -47,8 +47,8 @@ BAD_IMAGE = PodFacts(FIRST, "sessions-s0-0", "Pending", reason="ErrImagePull")
 
 @pytest.fixture
 def account(fake: FakeApi) -> Any:
-    """An `ProgressReporter` whose engine, progress callback and Event recorder are mocks."""
-    return ProgressReporter(connect(fake.kubeconfig, None), PLACE, Mock(), Mock(), Mock(), Deadline(0.0))
+    """A `ProgressReporter` whose engine and Event recorder are mocks."""
+    return ProgressReporter(connect(fake.kubeconfig, None), PLACE, Mock(), Mock(), Deadline(0.0))
 
 
 @pytest.fixture
@@ -59,7 +59,7 @@ def attending() -> Any:
 
 
 def test_up_warns_about_steps_that_discard_writes(account: Any) -> None:
-    account.keep([CompletedStep("TAKE OVER"), CompletedStep(TEXT, frozenset({2}), discards_writes=True)])
+    account.record_steps([CompletedStep("TAKE OVER"), CompletedStep(TEXT, frozenset({2}), discards_writes=True)])
     account.engine.info.assert_called_once_with("TAKE OVER")
     account.engine.warn.assert_called_once_with(TEXT)
     account.recorder.step.assert_called_with(TEXT, {2})
@@ -67,20 +67,20 @@ def test_up_warns_about_steps_that_discard_writes(account: Any) -> None:
 
 def test_up_hides_an_intermediate_ready_report(account: Any) -> None:
     account.progress(Progress(TEXT, ready=True), more_to_do=True)
-    account.tell.assert_not_called()
+    account.engine.progress.assert_not_called()
     account.progress(Progress(TEXT), more_to_do=True)
-    account.tell.assert_called_once_with(TEXT)
+    account.engine.progress.assert_called_once_with(TEXT)
 
 
 @pytest.mark.parametrize(("step_type", "warnings"), [(AssignSlots, 1), (DropSlots, 0)])
-def test_up_warns_about_data_loss_when_slots_are_reassigned(step_type: type[Any], warnings: int) -> None:
-    work = Mock(_loss_told=False)
-    update._Work.progress(work, Progress(TEXT, new=(CompletedStep(TEXT, step_type=step_type),)))
-    assert work.engine.warn.call_count == warnings
+def test_up_warns_about_data_loss_when_slots_are_reassigned(account: Any, step_type: type[Any], warnings: int) -> None:
+    account.status = InstanceStatus("Ready", formed=True)
+    account.progress(Progress(TEXT, new=(CompletedStep(TEXT, step_type=step_type),)))
+    assert account.engine.warn.call_count == warnings
 
 
 def test_up_stores_the_pod_problems_of_a_failure_separately(account: Any) -> None:
-    account.end_badly(errors.Blocked(TEXT, remedy="Fix it."), Phase.DEGRADED, [BAD_IMAGE])
+    account.fail(errors.Blocked(TEXT, remedy="Fix it."), Phase.DEGRADED, [BAD_IMAGE])
     status = read_status(account.api, "valkey", "sessions")
     assert status is not None
     assert status.failure_details == FailureDetails(
@@ -147,14 +147,14 @@ def test_more_memory_is_advised_only_after_an_oom_kill(reason: str, monkeypatch:
 def test_a_pause_that_times_out_does_not_list_terminating_pods_as_problems(
     fake: FakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(paused, "trouble", lambda facts: [f"problem of {fact.pod}" for fact in facts])
+    monkeypatch.setattr(update, "trouble", lambda facts: [f"problem of {fact.pod}" for fact in facts])
     terminating, crashing = pod(0, 0), pod(0, 1, containerStatuses=waiting("CrashLoopBackOff"))
     terminating["metadata"]["deletionTimestamp"] = "2026-11-30T12:00:00Z"
     fake.put(f"{SETS}/sessions-s0", workload(0))
     fake.put(f"{PODS}/sessions-s0-0", terminating)
     fake.put(f"{PODS}/sessions-s0-1", crashing)
     directory = Directory(connect(fake.kubeconfig, None), "valkey", "sessions")
-    error = paused._not_gone(PLACE, directory, [terminating, crashing])
+    error = update._pause_timed_out(directory, [terminating, crashing])
     assert "problem of sessions-s0-0" not in error.problem
     assert "problem of sessions-s0-1" in error.problem
 

@@ -15,7 +15,6 @@ from valkeyctl.dataplane.plan import Round
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import Switchover, plan
 from valkeyctl.dataplane.view import Role
-from valkeyctl.operations.replication.update import disk_in_the_way
 from valkeyctl.operations.rollout_plan import (
     Await,
     Finished,
@@ -30,6 +29,7 @@ from valkeyctl.operations.rollout_plan import (
     forecast,
     plan_rollout,
 )
+from valkeyctl.operations.topology.replication import target_disk_problem
 
 SPEC = ReplicationSpec("t", 2, formed=True)
 A, B, C = SPEC.members
@@ -80,9 +80,9 @@ def test_the_role_does_not_go_to_who_would_refuse_writes() -> None:
 def test_whose_disk_keeps_a_role_from_moving_where_it_is_wished_for() -> None:
     full = "the last AOF write failed"
     view = change(formed().view(), B, disk_trouble=full)
-    assert disk_in_the_way(view, A, B) == full
-    assert disk_in_the_way(view, A, C) == ""
-    assert disk_in_the_way(change(view, A, disk_trouble=full), A, B) == "", "it is no worse than now"
+    assert target_disk_problem(view, A, B) == full
+    assert target_disk_problem(view, A, C) == ""
+    assert target_disk_problem(change(view, A, disk_trouble=full), A, B) == "", "it is no worse than now"
 
 
 def test_what_does_not_run_goes_at_once() -> None:

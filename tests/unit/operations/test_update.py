@@ -12,7 +12,8 @@ from tests.unit.kube.test_objects import owned
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.slots import describe_layout, planned_layout
 from valkeyctl.operations import update
-from valkeyctl.operations.props import Declaration, Place, declaration_of
+from valkeyctl.operations.props import Place, declaration_of
+from valkeyctl.operations.topology.cluster import ClusterTopology
 from valkeyctl.providers.pulumi_compat import Engine
 
 STATUS = "/api/v1/namespaces/valkey/configmaps/sessions-status"
@@ -27,17 +28,14 @@ def test_what_was_there_is_read_under_the_lease(fake: FakeApi, monkeypatch: pyte
         fake.put(STATUS, owned("o", data={"phase": "Ready", "formed": "true"}))
         yield
 
-    def opened(_: Declaration, *, formed: bool, patience_s: float) -> None:
+    def opened(_topology: ClusterTopology, _api: object, *, formed: bool) -> None:
         told.append(formed)
         raise ValkeyctlError("far enough")
 
     monkeypatch.setattr(update, "hold_for_up", held)
-    monkeypatch.setattr(update, "open_session", opened)
+    monkeypatch.setattr(ClusterTopology, "connect", opened)
     place = Place("valkey", "sessions", "o", kubeconfig=fake.kubeconfig)
+    desired = declaration_of({**vars(place), "shards": 3, "replicas": 1, "layout": describe_layout(planned_layout(3))})
     with pytest.raises(ValkeyctlError, match="far enough"):
-        update.run(
-            declaration_of({**vars(place), "shards": 3, "replicas": 1, "layout": describe_layout(planned_layout(3))}),
-            Engine(None),
-            lambda _: None,
-        )
+        update.update(ClusterTopology(desired), Engine(None))
     assert told == [True]

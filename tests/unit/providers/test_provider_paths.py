@@ -22,16 +22,16 @@ PACKAGES = ("components", "valkeyctl")
 #: Type token -> import path of the provider class.
 PROVIDERS = {
     "pulumi-python:dynamic/valkey:AgentCode": "valkeyctl.providers.agent_bundle.AgentCodeProvider",
-    "pulumi-python:dynamic/valkey:PrimaryAssignment": "valkeyctl.providers.failover.PrimaryAssignmentProvider",
+    "pulumi-python:dynamic/valkey:PrimaryAssignment": "valkeyctl.providers.assignment.PrimaryAssignmentProvider",
     "pulumi-python:dynamic/valkey:Namespace": "valkeyctl.providers.namespace.NamespaceProvider",
     "pulumi-python:dynamic/valkey:Password": "valkeyctl.providers.password.PasswordProvider",
     "pulumi-python:dynamic/valkey:Preflight": "valkeyctl.providers.preflight.PreflightProvider",
     "pulumi-python:dynamic/valkey:SentinelMonitor": "valkeyctl.providers.sentinels.SentinelMonitorProvider",
     "pulumi-python:dynamic/valkey:ShardGuard": "valkeyctl.providers.shard_guard.ShardGuardProvider",
-    "pulumi-python:dynamic/valkey:SlotAssignment": "valkeyctl.providers.slots.SlotAssignmentProvider",
+    "pulumi-python:dynamic/valkey:SlotAssignment": "valkeyctl.providers.assignment.SlotAssignmentProvider",
 }
 #: Base classes, which are never stored in state.
-BASE_CLASSES = {"valkeyctl.providers.base.Provider"}
+BASE_CLASSES = {"valkeyctl.providers.base.Provider", "valkeyctl.providers.assignment.AssignmentProvider"}
 
 
 def pickled_paths(serialized: str) -> list[str]:

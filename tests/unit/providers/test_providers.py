@@ -19,16 +19,15 @@ from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION
 from valkeyctl.kube.status import InstanceStatus, parse_status, render_status
 from valkeyctl.operations.preflight.immutable import ChangeRefused
 from valkeyctl.operations.teardown import REMEMBERED_ANNOTATION
-from valkeyctl.providers import failover, slots
+from valkeyctl.providers import assignment
 from valkeyctl.providers.agent_bundle import AgentCodeProvider
+from valkeyctl.providers.assignment import PrimaryAssignmentProvider, SlotAssignmentProvider
 from valkeyctl.providers.base import Provider
-from valkeyctl.providers.failover import PrimaryAssignmentProvider
 from valkeyctl.providers.namespace import NamespaceProvider
 from valkeyctl.providers.password import PasswordProvider
 from valkeyctl.providers.preflight import PreflightProvider
 from valkeyctl.providers.sentinels import SentinelMonitorProvider
 from valkeyctl.providers.shard_guard import ShardGuardProvider
-from valkeyctl.providers.slots import SlotAssignmentProvider
 
 OWNER, OTHER = "acme/valkey/prod/sessions", "acme/valkey/dev/sessions"
 NAMESPACE = "/api/v1/namespaces/valkey"
@@ -607,8 +606,7 @@ def test_an_instance_that_was_handed_over_is_not_deleted_by_its_former_stack(
     assert "data" not in fake.objects[STATUS]
     # The same stack by a new name, which an `up` has written here already, but not into all of Pulumi's state.
     renamed = "urn:pulumi:dev::valkey::valkey:index:Cluster$pulumi-python:dynamic/valkey:SlotAssignment::sessions"
-    for module in (slots, failover):
-        monkeypatch.setattr(module, "requested_urn", lambda: renamed)
+    monkeypatch.setattr(assignment, "requested_urn", lambda: renamed)
     provider().delete("id", state)
     assert fake.objects[STATUS]["data"]["destroying"] == "true"
 

@@ -10,10 +10,10 @@ from tests.unit.kube.test_objects import owned
 from tests.unit.providers.test_providers import OBJECTS, OWNER, SECRET, SET, STATUS, props
 from valkeyctl.operations.preflight.immutable import ChangeRefused
 from valkeyctl.providers import base, preflight
+from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.password import PasswordProvider
 from valkeyctl.providers.preflight import PreflightProvider
 from valkeyctl.providers.replace_guard import KnownUrns
-from valkeyctl.providers.slots import SlotAssignmentProvider
 
 FORMER = "urn:pulumi:prod::shop::valkey:index:Cluster$pulumi-python:dynamic/valkey:SlotAssignment::sessions"
 LATTER = FORMER.replace("valkey:index", "acme:index:Platform$valkey:index")

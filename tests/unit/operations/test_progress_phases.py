@@ -1,0 +1,81 @@
+"""Tests of the output of a successful update: one line per phase."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from valkeyctl.dataplane import steps
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.progress import Progress
+from valkeyctl.dataplane.reconcile import Deadline
+from valkeyctl.dataplane.slots import EMPTY, SlotSet
+from valkeyctl.operations.progress import PhaseLog, ProgressReporter
+from valkeyctl.operations.props import Place
+
+OLD, NEW, REPLICA = Member(0, 0), Member(1, 0), Member(1, 1)
+ALL, MOVED = SlotSet.span(0, 16383), SlotSet.span(0, 4095)
+
+
+class Run:
+    """A reporter with a fake clock and a mock engine."""
+
+    def __init__(self) -> None:
+        self.now, self.engine = 0.0, Mock()
+        self.phases = PhaseLog(lambda: self.now)
+        place = Place("valkey", "sessions")
+        self.reporter = ProgressReporter(Mock(), place, self.engine, Mock(), Deadline(0.0), phases=self.phases)
+
+    def apply(self, at: float, *actions: steps.AtMember) -> None:
+        self.now = at
+        self.reporter.progress(Progress("working", new=tuple(action.completed() for action in actions)))
+
+    def observe(self, slots: dict[Member, SlotSet], isolated: tuple[Member, ...] = ()) -> None:
+        nodes = {m: SimpleNamespace(slots=slots.get(m, EMPTY), peers=m not in isolated) for m in (OLD, NEW, REPLICA)}
+        view: Any = SimpleNamespace(nodes=nodes)
+        self.phases.observe(view)
+
+    def ready(self, at: float, *, more_to_do: bool = False) -> list[str]:
+        """End a reconcile loop, and return all info lines so far."""
+        self.now = at
+        self.reporter.progress(Progress("Ready", ready=True), more_to_do=more_to_do)
+        return [call.args[0] for call in self.engine.info.call_args_list]
+
+
+@pytest.fixture
+def run() -> Run:
+    return Run()
+
+
+def test_a_scale_out_prints_one_line_per_phase_and_records_every_step(run: Run) -> None:
+    run.observe({OLD: ALL}, isolated=(NEW, REPLICA))
+    run.apply(0.0, steps.Introduce(OLD, NEW), steps.Introduce(OLD, REPLICA), steps.Remind(OLD, NEW))
+    run.apply(1.2, steps.Replicate(REPLICA, NEW, "id"))
+    run.apply(1.5, steps.MigrateSlots(OLD, NEW, "id", MOVED))
+    run.observe({OLD: ALL - MOVED})
+    run.observe({OLD: ALL - MOVED, NEW: MOVED})
+    assert run.ready(71.5) == [
+        "joined 2 nodes (1.2s)",
+        "attached 1 replica (0.3s)",
+        "migrated 4,096 slots to shard 1 (1m10s)",
+    ]
+    assert run.engine.debug.call_count == len(run.reporter.status.done) == 5
+
+
+def test_a_rollout_is_one_phase_that_includes_the_rejoining_of_its_pods(run: Run) -> None:
+    switchover = steps.Switchover(REPLICA, NEW)
+    run.phases.add_replaced([REPLICA])
+    run.apply(2.0, steps.Introduce(OLD, REPLICA), steps.Forget(OLD, "id", "old"), steps.Replicate(REPLICA, NEW, "id"))
+    assert run.ready(3.0, more_to_do=True) == []
+    run.apply(3.0, switchover)
+    run.phases.add_replaced([NEW])
+    assert run.ready(8.0) == [switchover.describe(), "replaced 2 Pods (8.0s)"]
+
+
+def test_a_step_that_discards_writes_is_a_warning_of_its_own(run: Run) -> None:
+    run.apply(0.0, steps.TakeOver(REPLICA))
+    assert run.ready(1.0) == []
+    run.engine.warn.assert_called_once_with(steps.TakeOver(REPLICA).describe())

@@ -1,0 +1,276 @@
+"""The `Topology` protocol, and the records that it exchanges with the shared update and drift flows."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from typing import Any, Protocol
+
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.plan import Blocked, Done, PlanLine
+from valkeyctl.dataplane.progress import Weight
+from valkeyctl.dataplane.slots import EMPTY, SlotSet
+from valkeyctl.dataplane.view import Condition, Phase
+from valkeyctl.kube.client import Api
+from valkeyctl.kube.lock import Lease
+from valkeyctl.kube.status import InstanceStatus
+from valkeyctl.operations.pod_wait import PodWatch
+from valkeyctl.operations.progress import Engine, Health, ProgressReporter
+from valkeyctl.operations.props import Declaration
+from valkeyctl.operations.rollout import PodReplacer, RolloutContext
+from valkeyctl.operations.session import AnySession
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Drift.
+
+#: Seconds to wait for a server's reply in a read-only observation.
+REPLY_TIMEOUT_S = 2.0
+
+
+@dataclass(frozen=True)
+class DriftQuery:
+    """The parameters of one comparison of an instance with its desired state.
+
+    Attributes:
+        formed: Whether the instance has ever been Ready.
+        revision: The revision of the desired Pod template.
+        moving: The slots that change shard between the old and new layouts. Unless it is None, the data that remains to
+            migrate is measured too.
+        timeout_s: Seconds to wait for a member's reply, in each of at most two attempts.
+    """
+
+    formed: bool = False
+    revision: str = ""
+    moving: SlotSet | None = None
+    timeout_s: float = REPLY_TIMEOUT_S
+
+
+@dataclass(frozen=True)
+class MigrationEstimate:
+    """The slot migration that an update of a cluster would perform.
+
+    Attributes:
+        size: The size of the slots that must migrate, or None if it was not measured.
+        migrated: The planned slots that have already migrated.
+        capacity_problem: The warning or refusal for slots that do not fit into their target shards, or "".
+        after_rollout: Whether the migration waits until all Pods are replaced.
+    """
+
+    size: Weight | None = None
+    migrated: SlotSet = EMPTY
+    capacity_problem: str = ""
+    after_rollout: bool = False
+
+
+@dataclass(frozen=True)
+class Observation:
+    """The result of comparing an instance with its desired state.
+
+    Attributes:
+        up_to_date: Whether the servers, their Pods and any Sentinels match the desired state.
+        todo: Descriptions of the first steps that an update would take.
+        published: Whether the agents have the current desired state.
+        problem: Why the instance could not be observed, or "".
+        rollout: Descriptions of the Pod replacements and switchovers that an update would perform, in order.
+        data_loss: The data loss that blocks an update unless `allowDataLoss` is set. This excludes members that an
+            update would wait for without that option and abandon with it.
+        outputs: The resource's outputs.
+    """
+
+    up_to_date: bool
+    todo: tuple[PlanLine, ...] = ()
+    published: bool = False
+    problem: str = ""
+    rollout: tuple[str, ...] = ()
+    data_loss: Blocked | None = None
+    migration: MigrationEstimate = field(default_factory=MigrationEstimate)
+    outputs: Mapping[str, Any] = field(default_factory=dict[str, Any])
+
+    def describe_data_loss(self, *, allowed: bool) -> str:
+        """Return the preview line about lost data, or "" if none is lost. `allowed` is the value of `allowDataLoss`."""
+        if self.data_loss is None:
+            return ""
+        if allowed:
+            return f"accept DATA LOSS because `allowDataLoss` is set: {self.data_loss.reason}"
+        return f"stop to prevent data loss: {self.data_loss.reason}. {self.data_loss.remedy}"
+
+    @property
+    def steps(self) -> tuple[str, ...]:
+        """Return the lines of `todo`, except the one that `describe_data_loss` reports."""
+        return tuple(line.text for line in self.todo if self.data_loss is None or line.blocked != self.data_loss)
+
+    def needs_update(self, outputs: Mapping[str, Any]) -> bool:
+        """Return whether an update would change the instance or the resource's stored `outputs`.
+
+        The outputs can be stale: an agent may have repaired a problem that the last refresh recorded.
+        """
+        return not (self.up_to_date and self.published and outputs.get("phase") == self.outputs.get("phase"))
+
+
+class PartialPlan(Protocol):
+    """A plan with steps to execute, from any planner."""
+
+    @property
+    def blocked(self) -> Blocked | None:
+        """Return the problem that needs the user after these steps, if there is one."""
+        ...
+
+
+def data_loss_blocker(plan: Callable[[bool], Done | Blocked | PartialPlan]) -> Blocked | None:
+    """Return the blocker that `allowDataLoss` would lift, or None. See `Observation.data_loss`.
+
+    `plan` returns the plan for a given value of `allowDataLoss`.
+    """
+    if_refused, if_allowed = (_blocker(plan(allowed)) for allowed in (False, True))
+    return None if if_refused == if_allowed else if_refused
+
+
+def _blocker(plan: Done | Blocked | PartialPlan) -> Blocked | None:
+    return None if isinstance(plan, Done) else plan if isinstance(plan, Blocked) else plan.blocked
+
+
+def health_outputs(phase: Phase, conditions: Sequence[Condition], server_version: str = "") -> dict[str, Any]:
+    """Return the outputs that describe the health of an instance of any topology.
+
+    Outputs must be stable, or every drift check would fail. Condition messages are omitted, because they contain times
+    and offsets.
+    """
+    return {
+        "phase": str(phase),
+        "conditions": [{"type": item.type, "status": str(item.status), "reason": item.reason} for item in conditions],
+        **({"server_version": server_version} if server_version else {}),
+    }
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Updates.
+
+
+@dataclass
+class UpdateContext:
+    """The state that the update flow shares with a `Reconciler` while it holds the instance's Lease.
+
+    Attributes:
+        previous: The status before this update, or None if there was none.
+        formed: Whether the instance has ever been Ready.
+        finished: Whether an earlier update has completed.
+        cleanup: Closes connections when the update ends.
+    """
+
+    api: Api
+    engine: Engine
+    lease: Lease
+    previous: InstanceStatus | None
+    formed: bool
+    finished: bool
+    reporter: ProgressReporter
+    cleanup: ExitStack
+
+    def check_interrupted(self) -> None:
+        """Raise if the Pulumi CLI has exited or the Lease is lost."""
+        self.engine.require()
+        self.lease.check()
+
+    def track_pods(self, session: AnySession, check_continue: Callable[[], None]) -> tuple[PodWatch, PodReplacer]:
+        """Return the detector of stuck Pods and the replacer of outdated Pods, both connected to the reporter."""
+
+        def on_replaced(members: Sequence[Member]) -> None:
+            watch.patience.forget(members)
+            self.reporter.phases.add_replaced(members)
+
+        watch = PodWatch(session.directory, lambda line: self.engine.progress(f"{pods.progress}{line}"))
+        context = RolloutContext(
+            may_go_on=check_continue,
+            did=lambda step: self.reporter.record_steps((step,)),
+            warn=self.engine.warn,
+            tell=self.engine.progress,
+            replaced=on_replaced,
+            deadline=self.reporter.deadline,
+        )
+        pods = PodReplacer(
+            session.api, session.place, session.directory, session.spec.members, session.spec.leaving, context
+        )
+        return watch, pods
+
+
+@dataclass(frozen=True)
+class UpdateResult:
+    """The final state of a successful update. `summary` is its shape, such as `4 shards, 8 nodes`."""
+
+    health: Health
+    summary: str
+    outputs: Mapping[str, Any]
+
+
+class Reconciler(Protocol):
+    """The topology-specific steps of one update, in the order in which `operations.update` calls them.
+
+    Methods raise Blocked, DeadlineExceeded, KubeError, or the errors of `check_continue`, unless stated otherwise.
+    """
+
+    @property
+    def session(self) -> AnySession:
+        """Return the session of this update."""
+        ...
+
+    @property
+    def watch(self) -> PodWatch:
+        """Return the detector of stuck Pods."""
+        ...
+
+    def prepare(self) -> None:
+        """Do what must precede the new spec in the status and at the agents. A failure leaves the old spec in both."""
+        ...
+
+    def reconcile(self) -> None:
+        """Reconcile the servers, replace the outdated Pods and place the primaries."""
+        ...
+
+    def check_continue(self) -> None:
+        """Raise if the Pulumi CLI has exited, the Lease is lost, or a Pod is permanently stuck."""
+        ...
+
+    def finish(self) -> UpdateResult:
+        """Return the final state after `reconcile` has succeeded."""
+        ...
+
+    def diagnose(self, error: ValkeyctlError) -> tuple[Health, str]:
+        """Return the health after `error`, and a warning about Pods that must not restart, or "".
+
+        Raises a ValkeyctlError if the instance cannot be observed.
+        """
+        ...
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The protocol.
+
+
+class Topology(Protocol):
+    """The desired state of one instance, with the behavior that depends on its topology."""
+
+    @property
+    def desired(self) -> Declaration:
+        """Return the desired state."""
+        ...
+
+    def compare(self, status: InstanceStatus | None, query: DriftQuery) -> Observation:
+        """Query every member once, and compare the result with the desired state. Read-only.
+
+        Raises a ValkeyctlError if a Kubernetes request fails.
+        """
+        ...
+
+    def start_update(self, context: UpdateContext) -> Reconciler:
+        """Open a session, and return the reconciler of one update. Raises SecretMissing or another KubeError."""
+        ...
+
+    def finish_pause(self, api: Api, status: InstanceStatus, engine: Engine) -> InstanceStatus:
+        """Clean up after the last Pod of a paused instance is gone, and return the updated status. Raises KubeError."""
+        ...
+
+    def paused_outputs(self, status: InstanceStatus) -> dict[str, Any]:
+        """Return the last known roles of a paused instance, as outputs. Pure."""
+        ...

@@ -1,0 +1,277 @@
+"""The cluster topology: slot migration, capacity checks and the removal of drained shards."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Any
+
+from valkeyctl.dataplane.cluster.capacity import CapacityCheck, crowded, refusal, warning
+from valkeyctl.dataplane.cluster.conditions import Report, report
+from valkeyctl.dataplane.cluster.migrate import giving, weigh
+from valkeyctl.dataplane.cluster.observe import observe
+from valkeyctl.dataplane.cluster.plan import Plan, plan
+from valkeyctl.dataplane.cluster.reconcile import converge
+from valkeyctl.dataplane.cluster.rollout import upgraded_first
+from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.info import numbers_of
+from valkeyctl.dataplane.model import MAX_SHARDS, Endpoint, Member, Spec, so_many
+from valkeyctl.dataplane.plan import Done, PlanLine, Round
+from valkeyctl.dataplane.pool import ConnectionPool
+from valkeyctl.dataplane.progress import Progress, Weight
+from valkeyctl.dataplane.slots import EMPTY, SlotSet, describe_layout, union
+from valkeyctl.dataplane.steps import Switchover
+from valkeyctl.dataplane.view import View
+from valkeyctl.kube.client import Api
+from valkeyctl.kube.discovery import with_blank
+from valkeyctl.kube.pod_diagnosis import pod_conditions
+from valkeyctl.kube.pods import PodFacts, pod_facts
+from valkeyctl.kube.status import InstanceStatus
+from valkeyctl.operations.pod_wait import idle_shards, make_room
+from valkeyctl.operations.primary_placement import with_roles
+from valkeyctl.operations.progress import Engine, Health
+from valkeyctl.operations.props import Declaration, Place, place_outputs
+from valkeyctl.operations.rollout import ClusterRollout, Decide
+from valkeyctl.operations.rollout_plan import ObservedCluster, Terms, at_risk, forecast, slots_come_last, states
+from valkeyctl.operations.session import ClusterSession, api_of, open_session
+from valkeyctl.operations.topology.base import (
+    REPLY_TIMEOUT_S,
+    DriftQuery,
+    MigrationEstimate,
+    Observation,
+    UpdateContext,
+    UpdateResult,
+    data_loss_blocker,
+    health_outputs,
+)
+
+KEY_COUNT_MAX_AGE_S = 60.0
+"""Seconds for which an update may reuse the key counts from `diff`. Capacity is rechecked before slots move."""
+#: When a `diff` in this process last found that a layout fits, and the key count of each slot to migrate.
+_fitting_key_counts: dict[tuple[Place, tuple[SlotSet, ...]], tuple[float, Mapping[int, int]]] = {}
+
+
+@dataclass(frozen=True)
+class ClusterTopology:
+    """The `Topology` of a Valkey cluster."""
+
+    desired: Declaration
+
+    def connect(self, api: Api, *, formed: bool) -> ClusterSession:
+        """Open a session whose spec includes the shards that are being removed. Raises a KubeError."""
+        desired = self.desired
+        return open_session(
+            desired,
+            api,
+            # Agents get none of these fields: they never accept data loss, migrate slots or move a healthy primary.
+            lambda directory: replace(
+                desired.published(formed=formed).spec,
+                accept_data_loss=desired.allow_data_loss,
+                primaries=desired.primaries,
+                leaving=directory.beyond(desired.shards),
+                migration=desired.migration,
+            ),
+        )
+
+    def outputs(self, health: Report, pods: list[PodFacts]) -> dict[str, Any]:
+        """Return the resource's outputs for a health report."""
+        return {
+            **health_outputs(health.phase, (*health.conditions, *pod_conditions(pods)), health.server_version),
+            **place_outputs(self.desired),
+            "primaries": dict(health.primaries),
+            **({"layout": describe_layout(health.layout)} if any(health.layout) else {}),
+        }
+
+    def compare(self, status: InstanceStatus | None, query: DriftQuery) -> Observation:  # noqa: ARG002
+        """Compare the cluster with the desired state, and estimate the slot migration."""
+        session = self.connect(api_of(self.desired.place), formed=query.formed)
+        endpoints = session.directory()
+        view = observe(session.spec, endpoints, session.dialer, timeout_s=query.timeout_s)
+        facts = pod_facts(session.directory, session.spec.members)
+        spec = with_roles(session, view, facts)
+        pods = states(facts, revision=query.revision)
+        outdated = any(pod.outdated for pod in pods.values())
+        planned = plan(upgraded_first(spec, view, outdated=outdated), view)
+        drained: list[str] = []
+        if isinstance(planned, Done) and spec.leaving:
+            with suppress(ValkeyctlError):  # A failure here would also fail the refresh and `pulumi destroy`.
+                drained = idle_shards(session.directory, ClusterState(spec, view), sure_after_s=0.0)
+        scale_downs = (PlanLine(f"scale StatefulSet {name} to 0: its shard has been removed") for name in drained)
+        migration, lacks_memory_now = _estimate_migration(session, view, endpoints, query.moving)
+        # As in the update itself: memory that the running servers lack arrives with their new Pods.
+        awaits_memory = outdated and self.desired.more_memory and lacks_memory_now
+        return Observation(
+            up_to_date=isinstance(planned, Done) and not outdated and not drained,
+            todo=(*_plan_lines(planned), *scale_downs),
+            rollout=forecast(ObservedCluster(spec, view), pods),
+            data_loss=data_loss_blocker(lambda allowed: plan(replace(spec, accept_data_loss=allowed), view)),
+            migration=replace(
+                migration, after_rollout=awaits_memory or slots_come_last(spec, view, pods, self.desired.version)
+            ),
+            # A misplaced primary is pending work, but does not make the cluster unhealthy.
+            outputs=self.outputs(report(replace(spec, primaries={}), view), facts),
+        )
+
+    def start_update(self, context: UpdateContext) -> ClusterReconciler:
+        """Open a session, and return the reconciler of one update."""
+        return ClusterReconciler(self, context)
+
+    def finish_pause(self, api: Api, status: InstanceStatus, engine: Engine) -> InstanceStatus:  # noqa: ARG002
+        """Record the planned layout unless the status has one: slots cannot move while no Pod runs."""
+        return replace(status, layout=status.layout or describe_layout(self.desired.layout))
+
+    def paused_outputs(self, status: InstanceStatus) -> dict[str, Any]:
+        """Return the last known layout and primaries."""
+        return {"layout": dict(status.layout), "primaries": dict(status.primaries)}
+
+
+def _plan_lines(planned: Plan) -> tuple[PlanLine, ...]:
+    """Describe a plan, except its switchovers, which the rollout preview lists."""
+    if isinstance(planned, Done):
+        return ()
+    if isinstance(planned, Round):
+        return tuple(PlanLine(step.describe()) for step in planned.steps if not isinstance(step, Switchover))
+    return (PlanLine(f"{planned.reason}. {planned.remedy}", blocked=planned),)
+
+
+def _estimate_migration(
+    session: ClusterSession, view: View, endpoints: Mapping[Member, Endpoint], moving: SlotSet | None
+) -> tuple[MigrationEstimate, bool]:
+    """Return the pending migration, and whether a target shard lacks memory under its current settings."""
+    state = ClusterState(session.spec, view)
+    size, migrated = (None, EMPTY) if moving is None else _measure_slots(session, state, endpoints, moving)
+    keys = size.keys if size else {}
+    over_capacity_now = crowded(state, keys, {})
+    # The desired settings are applied before slots migrate, so check the capacity with them too.
+    over_capacity = crowded(state, keys, session.live_settings) if size else ()
+    if size and not size.unknown and not over_capacity_now and not over_capacity:
+        _fitting_key_counts[session.place, session.spec.layout] = time.monotonic(), keys
+    problem = warning(over_capacity)
+    if (blocked := refusal(over_capacity)) is not None:
+        problem = f"`pulumi up` will not migrate any slots: {blocked.reason}. {blocked.remedy}"
+    return MigrationEstimate(size, migrated, problem), bool(over_capacity_now)
+
+
+def _measure_slots(
+    session: ClusterSession, state: ClusterState, endpoints: Mapping[Member, Endpoint], moving: SlotSet
+) -> tuple[Weight, SlotSet]:
+    """Return the size of the slots that remain to migrate, and the part of `moving` that has already migrated."""
+    outgoing, owned = giving(state), union(state.owned.values())
+    with ConnectionPool(session.dialer, timeout_s=REPLY_TIMEOUT_S, max_parallel=MAX_SHARDS) as pool:
+        size = weigh(pool, outgoing, endpoints)
+    remaining = union(outgoing.values())
+    # After drift, the slots that migrate differ from the planned ones, so only their count measures progress.
+    migrated = ((moving & owned) - remaining).lowest(max(0, len(moving & owned) - len(remaining)))
+    return replace(size, unknown=size.unknown | (moving - owned)), migrated
+
+
+class ClusterReconciler:
+    """The `Reconciler` of one update of a cluster."""
+
+    def __init__(self, topology: ClusterTopology, context: UpdateContext) -> None:
+        """Open a session. Raises SecretMissing or another KubeError."""
+        self.session = session = topology.connect(context.api, formed=context.formed)
+        self.watch, self._pods = context.track_pods(session, self.check_continue)
+        self._topology, self._desired = topology, topology.desired
+        self._context, self._reporter = context, context.reporter
+        terms = Terms(self._desired.parallel_shards, numbers_of(self._desired.version))
+        self._rollout = ClusterRollout(session, terms, self._pods, self._run_loop)
+        self._capacity = CapacityCheck(session.dialer, session.live_settings, context.engine.warn)
+        self._migrate_after_rollout = False
+        self._pods_lack_capacity = False
+        self._last_view: View | None = None
+        self._final_view: View | None = None
+
+    def prepare(self) -> None:
+        """Raise Blocked if the slots to migrate do not fit, so that the agents never receive an impossible spec."""
+        if not self._desired.new_layout:
+            return
+        spec = self.session.spec
+        checked_at, keys = _fitting_key_counts.get((self.session.place, spec.layout), (float("-inf"), {}))
+        if time.monotonic() - checked_at < KEY_COUNT_MAX_AGE_S:
+            self._capacity.keys = keys
+        else:
+            lacks_memory = self._capacity.survey(spec, self._observe())
+            self._migrate_after_rollout = lacks_memory and self._desired.more_memory
+
+    def reconcile(self) -> None:
+        """Reconcile the cluster and roll out its Pods."""
+        self._final_view = self._rollout.run(slots_wait=self._migrate_after_rollout)
+
+    def check_continue(self) -> None:
+        """Raise if the update must stop. If a Pod cannot be scheduled, scale drained shards to zero."""
+        self._context.check_interrupted()
+        if (view := self._last_view) is not None:
+            spec = self.session.spec
+            missing = (entry.for_s for entry in view.missing.values())
+            state = ClusterState(spec, view)
+            if self.watch.look(missing, spec.everybody, lambda: state.awaited, spec.leaving):
+                self._pods_lack_capacity = True
+                self._reporter.record_steps(make_room(self.session.directory, state))
+
+    def finish(self) -> UpdateResult:
+        """Scale down leftover shards, and return the final state."""
+        spec, view = self.session.spec, self._final_view or self._observe()
+        if spec.leaving and not self._desired.new_layout:
+            # Pulumi never deletes StatefulSets that are missing from its state, as after a scale-out that was killed
+            # and then reverted. If scaling them down fails now, the next `pulumi up` detects it as drift.
+            with suppress(ValkeyctlError):
+                state = ClusterState(spec, view)
+                self._reporter.record_steps(make_room(self.session.directory, state, sure_after_s=0.0))
+        health, pods = report(spec, view), self.watch.facts(spec.members)
+        covered = len(union(health.layout))
+        summary = f"{so_many(spec.shards, 'shard')}, {so_many(len(spec.members), 'node')}, {covered:,} slots covered"
+        return UpdateResult(_health(health, pods), summary, self._topology.outputs(health, pods))
+
+    def diagnose(self, error: ValkeyctlError) -> tuple[Health, str]:
+        """Return the health in the error's last observation, or in a new one if it has none."""
+        spec, pods = self.session.spec, self.watch.facts(self.session.spec.members)
+        view = getattr(error, "view", None)
+        if not isinstance(view, View):
+            view = self._observe()
+        return _health(report(spec, view), pods), at_risk(ObservedCluster(spec, view), states(pods))
+
+    def _observe(self) -> View:
+        return observe(self.session.spec, self.session.directory(), self.session.dialer)
+
+    def _run_loop(self, spec: Spec, decide: Decide, timeout_s: float) -> View:
+        """Run the reconcile loop for at most `timeout_s` seconds, within the update's deadline.
+
+        Progress in a slot migration extends the deadline.
+        """
+        return converge(
+            spec,
+            self.session.directory,
+            self.session.dialer,
+            deadline_s=timeout_s,
+            deadline=self._reporter.deadline,
+            progress=self._on_progress,
+            may_go_on=self.check_continue,
+            decide=lambda spec, view: self._plan(decide, spec, view),
+        )
+
+    def _plan(self, decide: Decide, spec: Spec, view: View) -> Plan:
+        """Return the plan of `decide`, and keep the view so that `check_continue` can find unreachable members."""
+        self._last_view = view
+        self._reporter.phases.observe(view)
+        spec = replace(spec, no_room=self._pods_lack_capacity)
+        self.watch.patience.answered(view.nodes)
+        planned = decide(spec, with_blank(spec, view, self.session.directory))
+        # A return to the last Ready layout is always allowed, so only a new layout gets the capacity check.
+        return self._capacity.judge(spec, view, planned) if self._desired.new_layout else planned
+
+    def _on_progress(self, progress: Progress) -> None:
+        self._reporter.progress(progress, self._pods.progress, more_to_do=self._rollout.has_more_to_do)
+
+
+def _health(health: Report, pods: list[PodFacts]) -> Health:
+    return Health(
+        health.phase,
+        (*health.conditions, *(pod_conditions(pods) if pods else ())),
+        primaries=dict(health.primaries),
+        server_version=health.server_version,
+        layout=describe_layout(health.layout) if any(health.layout) else {},
+    )

@@ -1,0 +1,276 @@
+"""The dynamic resources that reconcile an instance: `SlotAssignment` for a cluster, otherwise `PrimaryAssignment`.
+
+Modules that need a Valkey or Kubernetes client are imported on first use, because the program imports this module too
+but never calls a provider.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, ClassVar
+
+import pulumi
+from pulumi import dynamic
+
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.slots import EMPTY, SlotSet
+from valkeyctl.dataplane.view import Phase
+from valkeyctl.operations import preview
+from valkeyctl.operations.preflight.immutable import ROLLING_KEYS, planned_inputs, refuse_nobody
+from valkeyctl.operations.props import changed, checked_inputs, declaration_of, input_keys, is_unknown, place_of
+from valkeyctl.providers.base import Connection, Props, Provider, options
+from valkeyctl.providers.pulumi_compat import engine, requested_urn
+
+if TYPE_CHECKING:
+    from valkeyctl.operations.topology.base import Observation, Topology
+
+# ruff: noqa: PLC0415 - see the module docstring
+
+#: Output that records that the instance has been Ready. The status ConfigMap does too, but it can be deleted.
+_FORMED = "formed"
+#: Output of a formed cluster that holds the planned layout, because the output `layout` holds the observed one.
+_PLANNED_LAYOUT = "planned_layout"
+#: Outputs that keep their previous value if an update does not report one.
+_RETAINED_OUTPUTS = ("server_version", "primary")
+
+
+class AssignmentProvider(Provider):
+    """The lifecycle that both resources share. Pulumi pickles the subclasses by reference to their import path."""
+
+    one_per_instance = True
+    #: Inputs whose change causes a switchover or replaces Pods. A preview queries the servers to list those steps.
+    rollout_keys: ClassVar[Sequence[str]]
+
+    def topology(self, olds: Props, news: Props) -> Topology:
+        """Return the desired state in `news`. `olds` are the previous outputs, or empty."""
+        raise NotImplementedError
+
+    def moving_slots(self, olds: Props, news: Props) -> SlotSet:  # noqa: ARG002
+        """Return the slots that change shard."""
+        return EMPTY
+
+    def log_plan(self, olds: Props, news: Props, observed: Observation, steps: Iterable[str]) -> None:  # noqa: ARG002
+        """Log the repair and rollout `steps` of a preview."""
+        for line in steps:
+            engine().to_do(line)
+
+    def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
+        """Report a change if an input changed or the instance has drifted, and log the planned steps.
+
+        Only a new namespace or instance name is a replacement. A change between `replica` and `failover` is an update.
+        """
+        from valkeyctl.operations.drift import read_drift, read_drift_briefly
+        from valkeyctl.operations.topology.base import DriftQuery
+
+        replaces = changed(olds, news, ("namespace", "instance"))
+        if replaces or is_unknown([news.get(key) for key in input_keys()]):
+            return dynamic.DiffResult(changes=True, replaces=replaces)
+        for line in (*preview.describe_config_changes(olds, news), *preview.describe_sentinel_changes(olds, news)):
+            engine().to_do(line)
+        spec_changed = bool(changed(olds, news, input_keys()))
+        allow_data_loss = bool(news.get("allow_data_loss"))
+        moving = self.moving_slots(olds, news) if spec_changed else EMPTY
+        query = DriftQuery(_is_formed(olds), _revision(news), moving)
+        if not spec_changed or allow_data_loss or changed(olds, news, self.rollout_keys):
+            observed = read_drift(self.topology(olds, news), query, was_ready=_is_ready(olds) and not spec_changed)
+        elif moving:
+            observed = read_drift_briefly(self.topology(olds, news), replace(query, revision=""))
+        else:
+            return dynamic.DiffResult(changes=True, replaces=replaces)
+        if observed.problem:
+            engine().progress(observed.problem)  # Only as progress: Preflight reports it where it matters.
+        if loss := observed.describe_data_loss(allowed=allow_data_loss):
+            engine().to_do(loss, warn=True)
+        # The observed repair steps are irrelevant if the spec is about to change.
+        self.log_plan(olds, news, observed, (*(() if spec_changed else observed.steps), *observed.rollout))
+        if not (observed.published or observed.problem or spec_changed):
+            engine().to_do("publish the desired state to the agents")
+        return dynamic.DiffResult(changes=spec_changed or observed.needs_update(olds), replaces=replaces)
+
+    def create_it(self, props: Props) -> dynamic.CreateResult:
+        """Reconcile the instance. Idempotent: it adopts an existing instance, and completes a partly formed one."""
+        return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", self.update_it({}, props))
+
+    def read_it(self, id_: str, props: Props) -> dynamic.ReadResult:
+        """Return the observed state. If no server responds, keep the resource with the phase Unreachable."""
+        from valkeyctl.operations.drift import read_drift
+        from valkeyctl.operations.topology.base import DriftQuery
+
+        query = DriftQuery(_is_formed(props), _revision(props))
+        observed = read_drift(self.topology(props, props), query, was_ready=_is_ready(props))
+        return dynamic.ReadResult(id_, {**props, **observed.outputs})
+
+    def update_it(self, olds: Props, news: Props) -> Props:
+        """Reconcile the instance, keeping the last known primary and server version if none is reported."""
+        from valkeyctl.operations.update import update
+
+        retained = {key: olds[key] for key in _RETAINED_OUTPUTS if key in olds}
+        return {**retained, **news, **update(self.topology(olds, news), engine(), formed=_is_formed(olds))}
+
+    def delete_it(self, props: Props) -> None:
+        """Mark the instance as being deleted, which releases its shard guards, and leave any shared Sentinels.
+
+        Requires only the API server; unreachable Sentinels cause a warning. Raises ChangeRefused if another stack now
+        owns the instance.
+        """
+        from valkeyctl.operations.teardown import begin_deletion
+
+        begin_deletion(props, engine(), requested_urn())
+
+
+def _is_formed(outputs: Props) -> bool:
+    return bool(outputs.get(_FORMED))
+
+
+def _is_ready(outputs: Props) -> bool:
+    return outputs.get("phase") == Phase.READY
+
+
+def _revision(props: Props) -> str:
+    return str(props.get("workload_revision") or "")
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Clusters.
+
+
+class SlotAssignmentProvider(AssignmentProvider):
+    """The provider of SlotAssignment."""
+
+    rollout_keys = ROLLING_KEYS
+
+    def check_it(self, olds: Props, news: Props) -> Props:
+        """Add the planned slot layout to the inputs, so that the preview shows it."""
+        from valkeyctl.kube.status import read_status
+        from valkeyctl.operations.session import api_of
+
+        live = None
+        place = place_of(news)
+        if not olds.get("layout") and not is_unknown([place.namespace, place.context, place.kubeconfig]):
+            # Preflight reports an unreachable API server, so that the error appears only once.
+            with contextlib.suppress(ValkeyctlError):
+                live = read_status(api_of(place), place.namespace, place.instance)
+        return planned_inputs(olds, news, live)
+
+    def topology(self, olds: Props, news: Props) -> Topology:
+        """Return the desired cluster, with what has changed since it was last Ready."""
+        from valkeyctl.operations.topology.cluster import ClusterTopology
+
+        new_layout, more_memory = bool(self.moving_slots(olds, news)), preview.has_more_memory(olds, news)
+        return ClusterTopology(
+            replace(declaration_of(_as_planned(news)), new_layout=new_layout, more_memory=more_memory)
+        )
+
+    def moving_slots(self, olds: Props, news: Props) -> SlotSet:
+        """Return the slots that change shard between the planned layouts."""
+        return preview.planned_moves(_as_planned(olds), _as_planned(news))
+
+    def log_plan(self, olds: Props, news: Props, observed: Observation, steps: Iterable[str]) -> None:
+        """Log the slot migration before or after `steps`, and warn if the slots do not fit."""
+        migration = observed.migration
+        line = preview.describe_migration(
+            _as_planned(olds), _as_planned(news), migration.size, migrated=migration.migrated
+        )
+        layout_changes = bool(line)
+        if not layout_changes and migration.size is not None:
+            line = preview.describe_misplaced_slots(migration.size)
+        super().log_plan(
+            olds, news, observed, filter(None, (*steps, line) if migration.after_rollout else (line, *steps))
+        )
+        if layout_changes and migration.capacity_problem:
+            engine().warn(migration.capacity_problem)
+
+    def update_it(self, olds: Props, news: Props) -> Props:
+        """Reconcile the cluster, and keep its planned layout. A cluster that was created paused has none yet."""
+        outputs = super().update_it(olds, news)
+        return {**outputs, _PLANNED_LAYOUT: news["layout"]} if _is_formed(outputs) else outputs
+
+
+def _as_planned(props: Props) -> Props:
+    """Return `props` with the planned layout in place of the observed one, so that outputs compare with inputs."""
+    return {**props, "layout": props.get(_PLANNED_LAYOUT) or props.get("layout")}
+
+
+class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
+    """The membership, slots and roles of a cluster. Each cluster has one, which depends on all its shards."""
+
+    phase: pulumi.Output[str]
+    conditions: pulumi.Output[list[dict[str, str]]]
+    endpoints: pulumi.Output[dict[str, Any]]
+    layout: pulumi.Output[dict[str, str]]
+    primaries: pulumi.Output[dict[str, str]]
+    server_version: pulumi.Output[str]
+    secret_name: pulumi.Output[str]
+
+    def __init__(
+        self, name: str, *, connection: Connection, opts: pulumi.ResourceOptions | None = None, **inputs: Any
+    ) -> None:
+        """Declare the desired state. `inputs` are the fields of `Declaration` and of its topology's section."""
+        props: dict[str, Any] = {
+            **connection.props(),
+            **checked_inputs(inputs),
+            # Pulumi creates output attributes only for the properties that are listed here. `check` fills in `layout`.
+            "layout": None,
+            "phase": None,
+            "conditions": None,
+            "endpoints": None,
+            "primaries": None,
+            "server_version": None,
+            "secret_name": None,
+        }
+        super().__init__(SlotAssignmentProvider(), name, props, options(opts))
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Replication groups.
+
+
+class PrimaryAssignmentProvider(AssignmentProvider):
+    """The provider of PrimaryAssignment."""
+
+    rollout_keys = ("architecture", "replicas", "workload_revision", "primary_ordinal", "handover")
+
+    def check_it(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
+        """Reject a `primary` or switchover target that is not a member. `Preflight` checks the running instance."""
+        refuse_nobody(news)
+        return news
+
+    def topology(self, olds: Props, news: Props) -> Topology:
+        """Return the desired replication group, with the Sentinels that monitored it before."""
+        from valkeyctl.operations.topology.replication import ReplicationTopology
+
+        return ReplicationTopology(declaration_of(news, olds))
+
+
+class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignment"):
+    """The roles and Sentinel monitoring of a replication group. Each `replica` or `failover` instance has one.
+
+    It depends on the instance's StatefulSet, and on the `SentinelMonitor` of the instance's own Sentinels.
+    """
+
+    phase: pulumi.Output[str]
+    conditions: pulumi.Output[list[dict[str, str]]]
+    endpoints: pulumi.Output[dict[str, Any]]
+    primary: pulumi.Output[str]
+    server_version: pulumi.Output[str]
+    secret_name: pulumi.Output[str]
+
+    def __init__(
+        self, name: str, *, connection: Connection, opts: pulumi.ResourceOptions | None = None, **inputs: Any
+    ) -> None:
+        """Declare the desired state. `inputs` are the fields of `Declaration` and of its topology's section."""
+        props: dict[str, Any] = {
+            **connection.props(),
+            **checked_inputs(inputs),
+            # Pulumi creates output attributes only for the properties that are listed here.
+            "formed": None,
+            "phase": None,
+            "conditions": None,
+            "endpoints": None,
+            "primary": None,
+            "server_version": None,
+            "secret_name": None,
+        }
+        super().__init__(PrimaryAssignmentProvider(), name, props, options(opts))
