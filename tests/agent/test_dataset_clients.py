@@ -37,7 +37,7 @@ def test_clients_follow_a_failover_while_the_sentinels_have_their_former_passwor
     with watched("9.1", down_after_ms=1000) as (pods, watching):
         keys = pods.fill()
         (pods.root / "sentinel.key").write_text("changed")
-        eventually(lambda: "takes the Sentinels' changed password" in pods.pods[SECOND].log(), pods, 30)
+        eventually(lambda: "added the new Sentinel password" in pods.pods[SECOND].log(), pods, 30)
         pods.take_away(FIRST)
         eventually(lambda: watching.named() not in (FIRST, None), pods, TIMEOUT_S)
         assert seconds_until(pods.settled, pods, 30) < NOTICED_S

@@ -47,5 +47,5 @@ def test_a_replica_copies_no_server_of_another_instance(pods: DatasetPods) -> No
 
 def test_a_primary_that_does_not_know_its_replicas_is_told(pods: DatasetPods) -> None:
     pods.ask(FIRST, "ACL", "DELUSER", USER)
-    eventually(lambda: f"didn't know {USER}" in pods.pods[SECOND].log(), pods)
+    eventually(lambda: f"recreated the replication user {USER}" in pods.pods[SECOND].log(), pods)
     eventually(lambda: pods.settled(FIRST), pods)

@@ -50,7 +50,7 @@ def test_hands_over_and_stops_with_nothing_lost() -> None:
             pod.kill_server()
             time.sleep(1.0)
         print(f"handed over in {took_s * 1000:.0f} ms, gap {writer.gap_s * 1000:.0f} ms")  # noqa: T201
-        assert output == "handover.sh: handed over: the server is a replica now"
+        assert output == "handover.sh: switchover complete: the server is a replica now"
         assert scenes.is_primary(pods, OTHER)
         assert writer.lost(OTHER) == []
         assert writer.gap_s < TIMEOUT_S, pods.logs()
@@ -74,7 +74,7 @@ def test_a_replica_whose_request_for_votes_is_lost_is_asked_again_at_once() -> N
             cutting.start()
             output = hook(pods.pods[ONE])
             cutting.join()
-        assert output == "handover.sh: handed over: the server is a replica now"
+        assert output == "handover.sh: switchover complete: the server is a replica now"
         assert writer.lost(OTHER) == []
         assert writer.gap_s < 3, pods.logs()
 
@@ -82,7 +82,7 @@ def test_a_replica_whose_request_for_votes_is_lost_is_asked_again_at_once() -> N
 def test_a_replica_has_nothing_to_hand_over() -> None:
     with Pods(SPEC, "8.1") as pods:
         scenes.formed(pods)
-        assert hook(pods.pods[OTHER]) == "handover.sh: the server is a replica"
+        assert hook(pods.pods[OTHER]) == "handover.sh: no switchover needed: the server is a replica"
         assert scenes.is_primary(pods, ONE)
 
 
@@ -91,7 +91,7 @@ def test_without_a_replica_in_sync_it_says_so() -> None:
         scenes.formed(pods)
         pods.pods[OTHER].stop()
         eventually(lambda: "connected_slaves:0" in str(pods.ask(ONE, "INFO", "replication")), pods)
-        assert hook(pods.pods[ONE]) == "handover.sh: there is no replica in sync to hand over to"
+        assert hook(pods.pods[ONE]) == "handover.sh: switchover skipped: no replica is in sync"
 
 
 def test_a_dead_agent_does_not_take_the_servers_time() -> None:
@@ -110,7 +110,7 @@ def test_members_that_are_to_rest_take_over_from_nobody() -> None:
         for member in SPEC.members:
             pods.ask(member, "CONFIG", "SET", "cluster-replica-no-failover", "yes")
         pod = pods.pods[ONE]
-        assert hook(pod) == "handover.sh: no replica took over"
+        assert hook(pod) == "handover.sh: switchover failed: no replica was promoted"
         pod.stopped = True
         pod.kill_server()
         eventually(lambda: "its server is told not to" in pods.logs(), pods)

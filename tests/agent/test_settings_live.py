@@ -16,7 +16,7 @@ from tests.core import core_on
 from tests.dataplane.servers import LINES, PORT
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.config import render
-from valkeyctl.agent.config.live import LEAST_REPLICAS
+from valkeyctl.agent.config.live import MIN_REPLICAS
 from valkeyctl.agent.env import Environment
 
 POLICY = "maxmemory-policy"
@@ -90,7 +90,7 @@ def test_what_the_server_refuses_is_reported_in_its_words_and_nothing_of_it_is_i
 @core_on("9.1")
 def test_what_was_changed_by_hand_is_set_back(scene: Scene) -> None:
     scene.start({POLICY: "allkeys-lru"})
-    eventually(lambda: "has the declared settings" in scene.logs)
+    eventually(lambda: "settings are up to date" in scene.logs)
     with scene.place.client(scene.password) as client:
         client.config_set(POLICY, "noeviction")
         client.config_set("cluster-allow-replica-migration", "yes")
@@ -100,7 +100,7 @@ def test_what_was_changed_by_hand_is_set_back(scene: Scene) -> None:
     assert scene.place.told("cluster-allow-replica-migration") == "no"
     assert scene.place.told("slowlog-max-len") == "5", "what nobody declares is everybody's own business"
     eventually(lambda: scene.place.told("primaryauth") == scene.password.decode(), lambda: scene.logs)
-    assert "changed by hand" in scene.logs
+    assert "reverted a manual change" in scene.logs
     assert scene.password.decode() not in scene.logs
 
 
@@ -112,7 +112,7 @@ def test_more_memory_than_the_pod_has_waits_for_the_next_pod(scene: Scene) -> No
     assert scene.place.told("maxmemory") == str(50 << 20)
     scene.place.restart()
     assert scene.place.told("maxmemory") == str(50 << 20)
-    assert "is too much for this Pod" in scene.logs
+    assert "is too high for this Pod" in scene.logs
 
 
 def test_a_primary_needs_replicas_to_write_only_once_it_has_them(fake: FakeApi, tmp_path: Path, line: str) -> None:
@@ -120,7 +120,7 @@ def test_a_primary_needs_replicas_to_write_only_once_it_has_them(fake: FakeApi, 
     with Scene(fake, tmp_path, line, members=2) as scene:
         scene.start({})
         primary, other = scene.places
-        scene.declare({LEAST_REPLICAS: "1", "hz": "44"})
+        scene.declare({MIN_REPLICAS: "1", "hz": "44"})
         eventually(lambda: primary.told("hz") == "44", lambda: scene.logs)
         with primary.client(scene.password) as client:
             assert client.set("key", "value")
@@ -129,12 +129,12 @@ def test_a_primary_needs_replicas_to_write_only_once_it_has_them(fake: FakeApi, 
             assert client.set("key", "value"), "nor after a start in the same Pod"
             with other.client(scene.password) as replica:
                 replica.execute_command("REPLICAOF", primary.address, PORT)
-            eventually(lambda: {item.told(LEAST_REPLICAS) for item in scene.places} == {"1"}, lambda: scene.logs)
+            eventually(lambda: {item.told(MIN_REPLICAS) for item in scene.places} == {"1"}, lambda: scene.logs)
             assert client.set("key", "another")
-            eventually(lambda: primary.written(LEAST_REPLICAS) == "1")
+            eventually(lambda: primary.written(MIN_REPLICAS) == "1")
             # Once applied, the setting stays in force even if the replica goes away.
             other.kill()
-            scene.declare({LEAST_REPLICAS: "1", "hz": "55"})
+            scene.declare({MIN_REPLICAS: "1", "hz": "55"})
             eventually(lambda: primary.told("hz") == "55", lambda: scene.logs)
             with pytest.raises(valkey.ResponseError, match="NOREPLICAS"):
                 client.set("key", "lost")
@@ -167,7 +167,7 @@ def test_a_changed_configmap_waits_for_a_server_that_is_down(scene: Scene) -> No
     scene.start({POLICY: "allkeys-lru"})
     scene.place.kill()
     scene.declare({POLICY: "noeviction"})
-    eventually(lambda: "could not be asked" in scene.logs)
+    eventually(lambda: "cannot query the server" in scene.logs)
     assert scene.place.written(POLICY) == "allkeys-lru"
     scene.place.start()
     eventually(lambda: scene.place.told(POLICY) == "noeviction", lambda: scene.logs)
@@ -186,21 +186,21 @@ def test_a_file_that_could_not_be_written_follows_the_server_all_the_same(
     monkeypatch.setattr(render, "write", fail_first)
     with Scene(fake, tmp_path, LINES[0]) as scene:
         scene.start({POLICY: "allkeys-lru"})
-        eventually(lambda: "has the declared settings" in scene.logs)
+        eventually(lambda: "settings are up to date" in scene.logs)
         for policy, fails in (("noeviction", True), ("volatile-ttl", False), ("allkeys-random", True)):
             failures += [render.NotRendered("no room")] * fails
             scene.declare({POLICY: policy})
             eventually(lambda policy=policy: scene.place.written(POLICY) == policy, lambda: scene.logs)
             assert scene.place.told(POLICY) == policy
             assert failures == []
-        assert scene.logs.count("the server's file could not be written: no room") == 2, "told each time"
+        assert scene.logs.count("configuration files: no room") == 2, "told each time"
 
 
 def test_an_emptied_configmap_or_secret_changes_nothing(scene: Scene) -> None:
     scene.start({POLICY: "allkeys-lru"})
     scene.fake.put(f"/api/v1/namespaces/{NAMESPACE}/configmaps/sessions-config", {"metadata": {}, "data": {}})
     scene.fake.put(f"/api/v1/namespaces/{NAMESPACE}/secrets/sessions-auth", {"metadata": {}, "data": {}})
-    eventually(lambda: "the password stays" in scene.logs)
+    eventually(lambda: "keeping the current password" in scene.logs)
     time.sleep(1)
     assert scene.place.told(POLICY) == "allkeys-lru"
     assert scene.place.serves()

@@ -1,5 +1,8 @@
 """The agent's connections to Valkey servers and Sentinels, on valkey-py.
 
+`Link` is for what `dataplane.client.Session` cannot do. It reaches the local server over its Unix socket, exposes the
+file descriptor for `select`, returns error replies verbatim, and stays open while the server replies LOADING.
+
 A connection never retries a command and never reconnects. Fencing depends on that (ADR 0015): a command such as
 `REPLICAOF NO ONE` may reach only the server process that was checked over the same connection.
 """
@@ -16,7 +19,7 @@ from typing import Any, cast
 from valkey import exceptions
 from valkey._parsers import _RESP2Parser  # pyright: ignore[reportPrivateUsage]  # valkey-py is pinned exactly
 
-from valkeyctl.dataplane.client import SocketConnection
+from valkeyctl.dataplane.client import SocketConnection, open_tcp
 from valkeyctl.dataplane.info import parse_info
 
 Command = Sequence[str | int | bytes]
@@ -64,7 +67,7 @@ class Link:
         TimeoutError if the server does not accept the connection in time, and other kinds of OSError.
         """
         # Opened here, because valkey-py would replace the error types above with one of its own.
-        plain = _open_unix(address, timeout_s) if address.startswith("/") else _open_tcp(address, port, timeout_s)
+        plain = _open_unix(address, timeout_s) if address.startswith("/") else open_tcp(address, port, timeout_s)
         try:
             sock = plain if secure is None else secure(plain)
         except BaseException:
@@ -172,15 +175,9 @@ def _translated_errors() -> Generator[None]:
     except exceptions.TimeoutError as error:
         raise TimeoutError("timed out") from error
     except exceptions.ConnectionError as error:
-        raise ConnectionResetError(f"the server hung up: {error}") from error
+        raise ConnectionResetError(f"the server closed the connection: {error}") from error
     except (exceptions.InvalidResponse, ValueError) as error:
-        raise MalformedReply("a reply of an unknown kind") from error
-
-
-def _open_tcp(address: str, port: int, timeout_s: float) -> socket.socket:
-    sock = socket.create_connection((address, port), timeout=timeout_s)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    return sock
+        raise MalformedReply("the reply is not valid RESP") from error
 
 
 def _open_unix(path: str, timeout_s: float) -> socket.socket:

@@ -69,29 +69,29 @@ def _read_string(start: bytes, at: int) -> tuple[bytes, int]:
     Raises ValueError for an encoding that AUX fields do not use, and IndexError if the input is truncated.
     """
     first = start[at]
-    form, low = first >> 6, first & 0x3F
-    if form == 3:
+    encoding, low = first >> 6, first & 0x3F
+    if encoding == 3:
         return _read_integer(start, at, low)
-    if form == 0:
+    if encoding == 0:
         length, at = low, at + 1
-    elif form == 1:
+    elif encoding == 1:
         length, at = low << 8 | start[at + 1], at + 2
     elif first == 0x80:
         length, at = int.from_bytes(start[at + 1 : at + 5], "big"), at + 5
     else:
-        raise ValueError("a text of a form that isn't known")
+        raise ValueError("unsupported RDB string encoding")
     if at + length > len(start):
-        raise IndexError("the text goes on beyond the head")
+        raise IndexError("truncated RDB string")
     return start[at : at + length], at + length
 
 
-def _read_integer(start: bytes, at: int, form: int) -> tuple[bytes, int]:
+def _read_integer(start: bytes, at: int, encoding: int) -> tuple[bytes, int]:
     """Decode an integer of one, two or four bytes and return its decimal string with its end index."""
-    if form > 2:
-        raise ValueError("a number of a form that isn't known")
-    end = at + 1 + (1 << form)
+    if encoding > 2:
+        raise ValueError("unsupported RDB integer encoding")
+    end = at + 1 + (1 << encoding)
     if end > len(start):
-        raise IndexError("the number goes on beyond the head")
+        raise IndexError("truncated RDB integer")
     return str(int.from_bytes(start[at + 1 : end], "little", signed=True)).encode(), end
 
 
@@ -136,7 +136,7 @@ def read_disk(
         epoch = _current_epoch(table)
         myself, others = node_table(table)
     except (ValueError, IndexError, KeyError) as error:
-        raise Unreadable(f"{NODE_TABLE} isn't understood: {error}") from error
+        raise Unreadable(f"cannot parse {NODE_TABLE}: {error}") from error
     return MemberStatus(
         member=member,
         node_id=myself.node_id,
@@ -204,14 +204,14 @@ def loads_log(folder: Path, *files: str) -> bool:
     appendonly, _ = persistence(*files)
     aof_written_at = _aof_data(folder / LOG_FOLDER, Role.PRIMARY, Kind.LOG).written_at
     try:
-        head, written_at = _read_rdb_header(folder / SNAPSHOT)
+        header, written_at = _read_rdb_header(folder / SNAPSHOT)
     except FileNotFoundError:
         return appendonly or (aof_written_at is not None and saves(*files))
     if aof_written_at is None:
-        return appendonly and head.empty
+        return appendonly and header.empty
     # The RDB file covers the AOF only if the save began after the AOF's last write. A file received from a primary
     # carries that machine's time, so the local modification time must be later too.
-    newer = head.begun_at is not None and min(head.begun_at, written_at) > aof_written_at
+    newer = header.begun_at is not None and min(header.begun_at, written_at) > aof_written_at
     return not newer and (appendonly or saves(*files))
 
 
@@ -224,23 +224,23 @@ def _nodes(text: str) -> str:
     return "\n".join(line for line in text.splitlines() if not line.startswith("vars "))
 
 
-def ceded(folder: Path, heir_id: str) -> str:
-    """Return `nodes.conf` rewritten so that the server starts as a replica of node `heir_id`, without slots.
+def ceded(folder: Path, successor_id: str) -> str:
+    """Return `nodes.conf` rewritten so that the server starts as a replica of node `successor_id`, without slots.
 
     With the unchanged file, stale slot claims could win over newer ones. A takeover without a majority can give two
     primaries the same config epoch, and the one with the smaller ID then raises its epoch above all others. If the file
-    does not list `heir_id`, the server starts as a primary without slots. Raises OSError.
+    does not list `successor_id`, the server starts as a primary without slots. Raises OSError.
     """
     lines = [line.split(" ") for line in read_text(folder / NODE_TABLE).splitlines()]
-    known = any(line[0] == heir_id for line in lines)
+    known = any(line[0] == successor_id for line in lines)
     for line in lines:
         # Id, address, flags, primary, ping, pong, epoch, link, slots: https://valkey.io/commands/cluster-nodes/
-        if line[0] == heir_id:
+        if line[0] == successor_id:
             line[2:4] = [line[2].replace("slave", "master"), "-"]
         elif "myself" in line[2]:
             line[8:] = []
             if known:
-                line[2:4] = [line[2].replace("master", "slave"), heir_id]
+                line[2:4] = [line[2].replace("master", "slave"), successor_id]
     return "".join(" ".join(line) + "\n" for line in lines)
 
 
@@ -252,12 +252,12 @@ def _data(folder: Path, role: Role, *, appendonly: bool, always: bool) -> Data:
 
 def _rdb_data(file: Path, role: Role) -> Data:
     try:
-        head, written_at = _read_rdb_header(file)
+        header, written_at = _read_rdb_header(file)
     except FileNotFoundError:
         return Data()
-    if role is Role.REPLICA and _never_synced(head):
+    if role is Role.REPLICA and _never_synced(header):
         return Data()
-    return Data(Kind.SNAPSHOT, head.replication_id, head.offset, written_at)
+    return Data(Kind.SNAPSHOT, header.replication_id, header.offset, written_at)
 
 
 def _read_rdb_header(snapshot: Path) -> tuple[Head, float]:
@@ -300,9 +300,9 @@ def _is_empty_part(part: Path) -> bool:
     return not start or read_head(start).empty
 
 
-def _never_synced(head: Head) -> bool:
+def _never_synced(header: Head) -> bool:
     """Return whether a replica's RDB file is from a server that never synced: no keys and no offset."""
-    return head.empty and head.offset is None
+    return header.empty and header.offset is None
 
 
 def _current_epoch(table: str) -> int:

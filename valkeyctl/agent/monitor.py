@@ -35,8 +35,8 @@ class Phase(StrEnum):
     """The state of the server as observed over a connection."""
 
     DOWN = "down"  # The connection is refused: no process is listening.
-    SILENT = "silent"  # The server listens but does not respond: frozen or busy.
-    REFUSING = "refusing"  # The server rejects the agent's password or commands.
+    SILENT = "unresponsive"  # The server listens but does not respond: frozen or busy.
+    REFUSING = "rejecting commands"  # The server rejects the agent's password or commands.
     LOADING = "loading"  # The server is loading its dataset from disk or from its primary.
     SERVING = "serving"  # The server responds to all commands.
 
@@ -128,7 +128,7 @@ class ServerState:
     def not_ready(self) -> str:
         """Return why the server is not ready, or "" if it is.
 
-        The cluster must serve slots, and a replica must be linked and in sync. A PodDisruptionBudget therefore counts a
+        A cluster must serve slots, and a replica must be linked and in sync. A PodDisruptionBudget therefore counts a
         shard's copies of the data, not its processes. The readiness probe also accepts a replica that
         `may_be_promoted`.
         """
@@ -136,12 +136,14 @@ class ServerState:
             return f"the server is {self.phase}{f': {self.detail}' if self.detail else ''}"
         if self.is_replica:
             if not self.link_up:
-                return "is a replica without its primary"
+                return "is a replica whose link to its primary is down"
             if self.facts.get("master_sync_in_progress") != "0":
                 return "is a replica that is not yet in sync"
-        if self.facts.get("cluster_size", "0") == "0":
-            return "knows no cluster in which slots are served"
-        return ""
+        return "" if self._serves_keys else "is not in a cluster that serves slots"
+
+    @property
+    def _serves_keys(self) -> bool:
+        return self.facts.get("cluster_size", "0") != "0"
 
 
 @dataclass(frozen=True)
@@ -183,11 +185,8 @@ class DatasetState(ServerState):
         return self.is_replica and self.priority != 0
 
     @property
-    def not_ready(self) -> str:  # type: ignore[override] - not cached: read once per poll
-        """Return why the server is not ready, or "" for a primary or an in-sync replica."""
-        if self.is_primary or self.linked:
-            return ""
-        return "is a replica that is not yet in sync" if self.link_up else "is a replica without its primary"
+    def _serves_keys(self) -> bool:
+        return True  # There are no slots outside cluster mode.
 
     def view(self, endpoint: Endpoint) -> ServerView:
         """Convert the state to a `ServerView`. Raises ValueError, KeyError or IndexError for malformed `INFO`."""
@@ -227,17 +226,17 @@ def is_without_its_shard(nodes: bytes, pod: str) -> bool:
 # ----------------------------------------------------------------------------------------------------------------------
 # The poll loop. It keeps one connection open, so it notices the server's exit immediately.
 
-AT_REST_S = 1.0
+IDLE_POLL_S = 1.0
 """Seconds between polls of a healthy server."""
-REPLICATION_IDLE_S = 0.5
+REPLICATION_IDLE_POLL_S = 0.5
 """Seconds between polls outside cluster mode: half the time that clients may wait after a switchover."""
-IN_MOTION_S = 0.1
+FAST_POLL_S = 0.1
 """Seconds between polls or connection attempts while the server is starting or not ready."""
-MOTION_S = 30.0
+FAST_POLL_WINDOW_S = 30.0
 """Seconds after the last state change for which the fast poll interval applies."""
-ANSWER_S = 1.0
+REPLY_TIMEOUT_S = 1.0
 """Seconds without a reply after which the server counts as SILENT."""
-LARGE_TABLE = 64 << 10  # Bytes. Larger node tables are polled less often, to keep the cost constant.
+LARGE_TABLE_BYTES = 64 << 10  # Bytes. Larger node tables are polled less often, to keep the cost constant.
 
 
 @dataclass(frozen=True)
@@ -252,7 +251,7 @@ class PollQuery:
 
     questions: tuple[Command, ...]
     read: Callable[[ServerState, Sequence[Reply]], ServerState]
-    at_rest_s: float = AT_REST_S
+    at_rest_s: float = IDLE_POLL_S
 
 
 def _read_cluster_replies(state: ServerState, replies: Sequence[Reply]) -> ServerState:
@@ -267,7 +266,7 @@ def _read_replication_replies(state: ServerState, replies: Sequence[Reply]) -> S
     info, *settings = replies
     announces, min_replicas = (_setting(reply) for reply in settings)
     if not min_replicas.isdigit():
-        raise MalformedReply(f"{min_replicas!r} replicas to write")
+        raise MalformedReply(f"min-replicas-to-write is not a number: {min_replicas!r}")
     return DatasetState(
         state.number,
         state.phase,
@@ -281,12 +280,14 @@ def _read_replication_replies(state: ServerState, replies: Sequence[Reply]) -> S
 
 def _setting(reply: Reply) -> str:
     if not isinstance(reply, list) or len(reply) != 2:
-        raise MalformedReply("a setting with another number of values than one")
+        raise MalformedReply("expected one name and one value in the reply to CONFIG GET")
     return text_of(reply[1]).decode(errors="replace")
 
 
 DATASET_LOOK = PollQuery(
-    (*replication_parse.OBSERVATION, replication_parse.LEAST_REPLICAS), _read_replication_replies, REPLICATION_IDLE_S
+    (*replication_parse.OBSERVATION, replication_parse.LEAST_REPLICAS),
+    _read_replication_replies,
+    REPLICATION_IDLE_POLL_S,
 )
 
 
@@ -302,10 +303,10 @@ class Watch:
         port: int,
         passwords: Callable[[], tuple[bytes, ...]],
         log: Log,
-        look: PollQuery = CLUSTER_LOOK,
+        query: PollQuery = CLUSTER_LOOK,
     ) -> None:
         """Create the monitor. `passwords` returns the passwords to try, in order, on each new connection."""
-        self._what = look
+        self._query = query
         self._address = (address, port)
         self._passwords = passwords
         self._log = log
@@ -372,43 +373,43 @@ class Watch:
     def _connect(self) -> Link | None:
         """Return an authenticated connection, or record the failure and return None."""
         try:
-            return connected(*self._address, self._passwords(), ANSWER_S)
+            return connected(*self._address, self._passwords(), REPLY_TIMEOUT_S)
         except PermissionError as error:
-            self._tell(Phase.REFUSING, detail=str(error))
+            self._publish_phase(Phase.REFUSING, detail=str(error))
         except (OSError, MalformedReply) as error:
             self._handle_error(error)
         return None
 
     def _handle_error(self, error: Exception) -> None:
         if isinstance(error, TimeoutError):
-            self._tell(Phase.SILENT, detail="no answer")
+            self._publish_phase(Phase.SILENT, detail=f"no reply within {REPLY_TIMEOUT_S:g} s")
         elif isinstance(error, ConnectionRefusedError):
-            self._tell(Phase.DOWN)
+            self._publish_phase(Phase.DOWN)
         # Any other error ends only the connection. Reconnecting shows whether the server has exited.
 
     def _poll(self, link: Link) -> None:
         began_at = time.monotonic()
-        replies = link.ask(*self._what.questions)
+        replies = link.ask(*self._query.questions)
         errors = [reply for reply in replies if isinstance(reply, ErrorReply)]
         if errors:
             code = errors[0].code
             phase = Phase.LOADING if code == "LOADING" else Phase.SILENT if code == "BUSY" else Phase.REFUSING
-            self._tell(phase, detail=errors[0].text)
+            self._publish_phase(phase, detail=errors[0].text)
             return
-        state = self._what.read(replace(self._next_state(Phase.SERVING), at=began_at), replies)
+        state = self._query.read(replace(self._next_state(Phase.SERVING), at=began_at), replies)
         if state.facts.get("loading", "0") != "0" or state.facts.get("async_loading", "0") != "0":
-            self._tell(Phase.LOADING)
+            self._publish_phase(Phase.LOADING)
         else:
             self._publish(state)
 
     def _wait_for_next_poll(self, link: Link | None) -> bool:
         """Wait until the next poll is due or requested, and return whether the server closed the connection."""
         now = time.monotonic()
-        recently_changed = now - self._changed_at < MOTION_S
+        recently_changed = now - self._changed_at < FAST_POLL_WINDOW_S
         if self._state.serving and not self._state.not_ready:
-            pause_s = self._what.at_rest_s * max(1.0, len(self._state.nodes) / LARGE_TABLE)
+            pause_s = self._query.at_rest_s * max(1.0, len(self._state.nodes) / LARGE_TABLE_BYTES)
         else:
-            pause_s = IN_MOTION_S if recently_changed else AT_REST_S
+            pause_s = FAST_POLL_S if recently_changed else IDLE_POLL_S
         readable = select.select([self._wakeup_read, *([link] if link else [])], [], [], pause_s)[0]
         if self._wakeup_read in readable:
             os.read(self._wakeup_read, 4096)
@@ -416,7 +417,7 @@ class Watch:
                 self._changed_at = now
         return link in readable
 
-    def _tell(self, phase: Phase, *, detail: str = "") -> None:
+    def _publish_phase(self, phase: Phase, *, detail: str = "") -> None:
         self._publish(replace(self._next_state(phase), detail=detail))
 
     def _next_state(self, phase: Phase) -> ServerState:
@@ -427,7 +428,7 @@ class Watch:
         description = _description(state)
         if description != self._last_logged:
             self._last_logged, self._changed_at = description, state.at
-            self._log.info("watch", description)
+            self._log.info("monitor", description)
         for listener in self.listeners:
             listener(state)
         with self._changed:
@@ -440,18 +441,22 @@ def _description(state: ServerState) -> str:
     if not state.serving:
         return f"the server is {state.phase}{f': {state.detail}' if state.detail else ''}"
     role = "a replica" if state.is_replica else "a primary"
-    return f"the server is {role}, {state.not_ready or 'ready'}"
+    return (
+        f"the server is {role} and not ready: it {state.not_ready}"
+        if state.not_ready
+        else f"the server is {role}, ready"
+    )
 
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The offset that a replica without lag must have acknowledged.
 
-ACK_S = 1.5
+MAX_ACK_AGE_S = 1.5
 """Maximum age, in seconds, of a healthy replica's last acknowledgment. Replicas acknowledge once a second."""
 
 
 class ReplicaOffsets:
-    """The local primary's replication offset as of about `ACK_S` ago, which is the baseline for replica lag.
+    """The local primary's replication offset as of about `MAX_ACK_AGE_S` ago, which is the baseline for replica lag.
 
     The current offset would overstate the lag: under heavy load, megabytes are written between two acknowledgments. The
     primary's AOF reaches at least the baseline, so the baseline stays valid after the server exits, until a server in
@@ -475,13 +480,13 @@ class ReplicaOffsets:
             self._samples.clear()
         if not self._samples or state.at > self._samples[-1][0]:
             self._samples.append((state.at, int(state.facts.get("master_repl_offset", "0"))))
-        while len(self._samples) > 1 and self._samples[1][0] <= state.at - ACK_S:
+        while len(self._samples) > 1 and self._samples[1][0] <= state.at - MAX_ACK_AGE_S:
             self._samples.popleft()
         self.place = (stream, self._samples[0][1])
 
-    def placed(self, left: Data) -> Data:
-        """Add the baseline to `left`, the data on disk, if that is an AOF without an offset of its own."""
+    def placed(self, on_disk: Data) -> Data:
+        """Add the baseline to `on_disk`, the data on disk, if that is an AOF without an offset of its own."""
         stream, due = self.place
-        if left.kind in AOF_KINDS and left.offset is None and due:
-            return replace(left, replication_id=stream, offset=due)
-        return left
+        if on_disk.kind in AOF_KINDS and on_disk.offset is None and due:
+            return replace(on_disk, replication_id=stream, offset=due)
+        return on_disk

@@ -1,4 +1,4 @@
-"""The peer API: signed requests between the agents of an instance, TLS, and a cache of recent answers."""
+"""The peer API: signed requests between the agents of an instance, TLS, and a cache of recent statuses."""
 
 from __future__ import annotations
 
@@ -43,21 +43,21 @@ def new_nonce() -> str:
 
 
 def signature(key: bytes, *, kind: str, sender: str, receiver: str, nonce: str, body: bytes) -> str:
-    """Return the HMAC of a message. `kind` is "question" or "answer", so that neither can pass as the other."""
+    """Return the HMAC of a message. `kind` is "request" or "response", so that neither can pass as the other."""
     # Only the body can contain a newline, so the signed bytes are unambiguous.
     head = "\n".join((kind, sender, receiver, nonce))
     return hmac.new(key, head.encode() + b"\n" + body, hashlib.sha256).hexdigest()
 
 
-def same(told: str, right: str) -> bool:
+def _equal(given: str, expected: str) -> bool:
     """Compare two signatures in constant time."""
-    return hmac.compare_digest(told.encode(), right.encode())
+    return hmac.compare_digest(given.encode(), expected.encode())
 
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Signed requests and responses, each of which carries the sender's status.
 
-PATH = "/peer/tale"
+PATH = "/peer/status"
 _FROM, _NONCE, _SIGNATURE = "valkeyctl-from", "valkeyctl-nonce", "valkeyctl-signature"
 _NONCE_LENGTHS = range(16, 65)
 _MAX_SIGNATURES = 8
@@ -87,34 +87,34 @@ class PeerApi:
     def question(self, to: Member, nonce: str, own: MemberStatus) -> http.Request:
         """Build a request that sends the local status `own` to the member `to`. Raises NotOurs without a password."""
         body = own.encode()
-        signed = self._sign("question", str(self.environment.member), str(to), nonce, body)
+        signed = self._sign("request", str(self.environment.member), str(to), nonce, body)
         headers = {_FROM: str(self.environment.member), _NONCE: nonce, _SIGNATURE: signed}
         return http.Request("POST", self.path, {"host": self.environment.host_of(to), **headers}, body)
 
-    def read_question(self, asked: http.Request) -> tuple[MemberStatus, str]:
+    def read_question(self, request: http.Request) -> tuple[MemberStatus, str]:
         """Verify a request, and return the sender's status and the nonce for the response. Raises NotOurs.
 
         The request may be a replay. The only action that it may trigger is a request back to the sender.
         """
-        nonce = asked.headers.get(_NONCE, "")
+        nonce = request.headers.get(_NONCE, "")
         if len(nonce) not in _NONCE_LENGTHS:
-            raise NotOurs("no nonce")
-        sender = asked.headers.get(_FROM, "")
-        self._check("question", sender, str(self.environment.member), nonce, asked)
-        return self._decode_status(asked.body, sender), nonce
+            raise NotOurs("the nonce is missing or invalid")
+        sender = request.headers.get(_FROM, "")
+        self._verify("request", sender, str(self.environment.member), nonce, request)
+        return self._decode_status(request.body, sender), nonce
 
     def answer(self, to: Member, nonce: str, own: MemberStatus) -> http.Response:
         """Build the signed response with the local status `own`. Raises NotOurs without a password."""
         body = own.encode()
-        signed = self._sign("answer", str(self.environment.member), str(to), nonce, body)
+        signed = self._sign("response", str(self.environment.member), str(to), nonce, body)
         return http.Response(200, body, {_SIGNATURE: signed, "Content-Type": "application/json"})
 
-    def read_answer(self, sender: Member, nonce: str, answered: http.Response) -> MemberStatus:
+    def read_answer(self, sender: Member, nonce: str, response: http.Response) -> MemberStatus:
         """Verify a response and return the status of `sender`. Raises NotOurs."""
-        if answered.status != 200:
-            raise NotOurs(f"answered {answered.status}")
-        self._check("answer", str(sender), str(self.environment.member), nonce, answered)
-        return self._decode_status(answered.body, str(sender))
+        if response.status != 200:
+            raise NotOurs(f"the agent responded with HTTP {response.status}")
+        self._verify("response", str(sender), str(self.environment.member), nonce, response)
+        return self._decode_status(response.body, str(sender))
 
     def _keys(self) -> tuple[bytes, ...]:
         env = self.environment
@@ -130,22 +130,22 @@ class PeerApi:
     def _sign(self, kind: str, sender: str, receiver: str, nonce: str, body: bytes) -> str:
         signatures = self._signatures(kind, sender, receiver, nonce, body)
         if not signatures:
-            raise NotOurs("there is no password yet to sign with")
+            raise NotOurs("cannot sign the message: no password is mounted yet")
         return " ".join(signatures)
 
-    def _check(self, kind: str, sender: str, receiver: str, nonce: str, told: http.Request | http.Response) -> None:
-        signed = told.headers.get(_SIGNATURE, "").split(" ")[:_MAX_SIGNATURES]
-        expected = self._signatures(kind, sender, receiver, nonce, told.body)
-        if not any(same(given, valid) for given in signed for valid in expected):
+    def _verify(self, kind: str, sender: str, receiver: str, nonce: str, message: http.Request | http.Response) -> None:
+        signed = message.headers.get(_SIGNATURE, "").split(" ")[:_MAX_SIGNATURES]
+        expected = self._signatures(kind, sender, receiver, nonce, message.body)
+        if not any(_equal(given, valid) for given in signed for valid in expected):
             raise NotOurs("not signed with this instance's key")
 
     def _decode_status(self, body: bytes, sender: str) -> MemberStatus:
         try:
             status = MemberStatus.decode(body)
         except ValueError as error:
-            raise NotOurs(f"not a tale: {error}") from error
+            raise NotOurs(f"invalid member status: {error}") from error
         if str(status.member) != sender:
-            raise NotOurs("the tale of another member")
+            raise NotOurs(f"{sender} sent the status of {status.member}")
         return status
 
 
@@ -153,32 +153,32 @@ class PeerApi:
 # TLS for the agent's connections to other servers and to Sentinels.
 
 
-def certificates(place: Environment) -> Certificates | None:
+def certificates(environment: Environment) -> Certificates | None:
     """Read the currently mounted certificates, or return None without TLS. Raises OSError."""
-    if place.tls is None:
+    if environment.tls is None:
         return None
     from valkeyctl.dataplane.tls import AUTHORITY, CERTIFICATE, KEY, Certificates  # noqa: PLC0415 - only with TLS
 
-    contents = read_together(place.tls / name for name in (AUTHORITY, CERTIFICATE, KEY))
+    contents = read_together(environment.tls / name for name in (AUTHORITY, CERTIFICATE, KEY))
     return Certificates(*(text.decode(errors="replace") for text in contents.values()))
 
 
-def secure(place: Environment, host: str = "") -> Secure | None:
+def secure(environment: Environment, host: str = "") -> Secure | None:
     """Return the TLS handshake for connections to other members, or to the Sentinel `host`; None without TLS.
 
     All members share one certificate, so a member is verified against this Pod's own host name.
     """
-    if place.tls is None:
+    if environment.tls is None:
         return None
 
-    def speak(plain: socket.socket) -> socket.socket:
+    def handshake(plain: socket.socket) -> socket.socket:
         from valkeyctl.dataplane.tls import client_context  # noqa: PLC0415 - only with TLS
 
-        mounted = certificates(place)
-        assert mounted is not None  # noqa: S101 - place.tls is set
-        return client_context(mounted).wrap_socket(plain, server_hostname=host or place.host)
+        mounted = certificates(environment)
+        assert mounted is not None  # noqa: S101 - environment.tls is set
+        return client_context(mounted).wrap_socket(plain, server_hostname=host or environment.host)
 
-    return speak
+    return handshake
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -192,18 +192,18 @@ class Peers:
     """A client that queries the agents of the other members. Thread-safe."""
 
     def __init__(
-        self, environment: Environment, letters: PeerApi, own_tale: Callable[[], MemberStatus], log: Log
+        self, environment: Environment, peer_api: PeerApi, local_status: Callable[[], MemberStatus], log: Log
     ) -> None:
-        """Create the client. `letters` signs the messages, and `own_tale` returns the status sent with each request."""
+        """Create the client. `local_status` returns the status that is sent with each request."""
         self._environment = environment
-        self._peer_api = letters
-        self._local_status = own_tale
+        self._peer_api = peer_api
+        self._local_status = local_status
         self._log = log
         self._lock = threading.Lock()
         self._known: dict[Member, str] = {}
         self._table: dict[Member, str] = {}
         self._rejected: dict[Member, str] = {}
-        self._missing: dict[Member, float] = {}
+        self._unanswered_at: dict[Member, float] = {}
 
     def addresses(self) -> Mapping[Member, str]:
         """Return the known IP addresses of the other members."""
@@ -236,9 +236,9 @@ class Peers:
         statuses = self._send_requests(known, [member for member in wanted if member in known], timeout_s)
         with self._lock:
             now = time.monotonic()
-            self._missing |= dict.fromkeys(wanted, now)
+            self._unanswered_at |= dict.fromkeys(wanted, now)
             for member in statuses:
-                self._missing.pop(member, None)
+                self._unanswered_at.pop(member, None)
         return statuses
 
     @property
@@ -246,7 +246,7 @@ class Peers:
         """Return the members that did not answer a recent request. Their addresses may have changed."""
         oldest = time.monotonic() - MISSING_S
         with self._lock:
-            return frozenset(member for member, asked_at in self._missing.items() if asked_at > oldest)
+            return frozenset(member for member, asked_at in self._unanswered_at.items() if asked_at > oldest)
 
     def _send_requests(
         self, known: Mapping[Member, str], members: Sequence[Member], timeout_s: float
@@ -267,13 +267,16 @@ class Peers:
                 self._log_rejected(member, known[member], str(error))
         return statuses
 
-    def _log_rejected(self, member: Member, address: str, why: str) -> None:
+    def _log_rejected(self, member: Member, address: str, reason: str) -> None:
         """Log an invalid response, once per member and address."""
         with self._lock:
             new = self._rejected.get(member) != address
             self._rejected[member] = address
         if new:
-            self._log.warning("peers", f"{member} isn't at {address} any more, or has another password: {why}")
+            self._log.warning(
+                "peers",
+                f"ignoring {member} at {address}: {reason}; its address or password may have changed",
+            )
 
 
 def _addresses(nodes: bytes, environment: Environment) -> dict[Member, str]:
@@ -313,29 +316,29 @@ SILENT_S = 15.0
 """Seconds for which a loading peer's last status stays valid. An agent restarts within that time."""
 
 
-Told = TypeVar("Told")
+_Status = TypeVar("_Status")
 
 
-def loads(tale: MemberStatus) -> bool:
+def loads(status: MemberStatus) -> bool:
     """Return whether the member's server is loading its dataset, or is about to."""
-    return tale.server is Server.LOADING
+    return status.server is Server.LOADING
 
 
-class RecentStatusCache(Generic[Told]):
+class RecentStatusCache(Generic[_Status]):
     """A cache of the last status of each loading peer. Not thread-safe."""
 
-    def __init__(self, loading: Callable[[Told], bool], now: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, loading: Callable[[_Status], bool], now: Callable[[], float] = time.monotonic) -> None:
         """Create an empty cache. `loading` returns whether a status describes a loading server."""
         self._is_loading = loading
         self._now = now
-        self._loading: dict[Member, tuple[float, Told]] = {}
+        self._loading: dict[Member, tuple[float, _Status]] = {}
 
-    def added_to(self, told: Mapping[Member, Told]) -> Mapping[Member, Told]:
-        """Return the statuses in `told`, plus the cached status of each loading peer that did not respond.
+    def added_to(self, statuses: Mapping[Member, _Status]) -> Mapping[Member, _Status]:
+        """Return `statuses`, plus the cached status of each loading peer that did not respond.
 
         Also updates the cache, so call it with the result of every query.
         """
         now = self._now()
-        silent = {m: entry for m, entry in self._loading.items() if m not in told and now - entry[0] <= SILENT_S}
-        self._loading = {**silent, **{m: (now, status) for m, status in told.items() if self._is_loading(status)}}
-        return {**{member: status for member, (_, status) in silent.items()}, **told}
+        silent = {m: entry for m, entry in self._loading.items() if m not in statuses and now - entry[0] <= SILENT_S}
+        self._loading = {**silent, **{m: (now, status) for m, status in statuses.items() if self._is_loading(status)}}
+        return {**{member: status for member, (_, status) in silent.items()}, **statuses}

@@ -1,6 +1,6 @@
 """The preStop hook: protects the last copy of the data, and switches a primary over before it shuts down.
 
-`PreStop` is the flow for all topologies. A subclass of `Switchover` supplies the command that moves the primary role.
+`PreStop` is the flow for all topologies. A `ShutdownSwitchover` supplies the command that moves the primary role.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class PreStop:
 
         Args:
             channel: The channel on which the hook sends its request.
-            switch_over: Switches over by a monotonic deadline and returns the outcome, as `Switchover.to_best` does.
+            switch_over: Switches over and returns the outcome; see `ShutdownSwitchover.to_best`.
             wait: `LastCopy.wait`, which is called first.
             before: Called before the switchover.
             after: Called after the switchover, whatever its outcome.
@@ -110,7 +110,7 @@ POLL_TIMEOUT_S = 1.0
 """Seconds to wait for a new poll of the local server."""
 
 
-class Switchover(ABC):
+class ShutdownSwitchover(ABC):
     """A switchover from the local server to the best replica that accepts it."""
 
     _MEMBERS_ONLY = True
@@ -160,7 +160,7 @@ class Switchover(ABC):
         """Start a switchover to one replica, and wait until it ends or `deadline` passes. Errors are logged."""
 
 
-class ClusterSwitchover(Switchover):
+class ClusterSwitchover(ShutdownSwitchover):
     """A switchover by `CLUSTER FAILOVER`. Only servers before 9.0 need it; later ones switch over on SIGTERM."""
 
     _MEMBERS_ONLY = False  # A foreign replica rejects `CLUSTER FAILOVER`.
@@ -199,7 +199,7 @@ class ClusterSwitchover(Switchover):
         return state.is_replica or not state.serving
 
 
-class ReplicationSwitchover(Switchover):
+class ReplicationSwitchover(ShutdownSwitchover):
     """A switchover by `FAILOVER TO`, in a replication group without Sentinels."""
 
     _CATCH_UP_MS = 4000
@@ -256,7 +256,7 @@ class ReplicationSwitchover(Switchover):
             pass
 
 
-class SentinelSwitchover(Switchover):
+class SentinelSwitchover(ShutdownSwitchover):
     """A switchover through the Sentinels, with the same planner that `pulumi up` uses."""
 
     _MIN_ATTEMPT_S = 1.0
@@ -309,39 +309,39 @@ def _problem(error: Exception) -> str:
 # starting, as in a rolling update. It does not wait if no replica will come: when the instance is being deleted or
 # paused, or has a single member per shard.
 
-MOST_S = 40.0
+MAX_WAIT_S = 40.0
 RESERVE_S = 20.0
 """Seconds of the Pod's grace period that are reserved for the switchover and the server's shutdown."""
 LAST_COPY_POLL_S = 0.25
-ASK_S = 1.0
+QUERY_S = 1.0
 """Seconds between queries to the API server, and the timeout of each request."""
-SILENT_S = 5.0
+UNRESPONSIVE_S = 5.0
 """Seconds to wait initially for an unresponsive server, which may be a primary. A hung server must be let go."""
 
 
 @dataclass(frozen=True)
-class Outlook:
+class ShardPods:
     """The expected state of a shard in which one Pod is terminating.
 
     Attributes:
         wait_s: Seconds for which that Pod may wait.
-        coming: Whether another member exists or will be created.
-        staying: The addresses and host names of the members that exist and are not terminating, or None if unknown.
+        replica_expected: Whether another member exists or will be created.
+        surviving: The addresses and host names of the members that exist and are not terminating, or None if unknown.
     """
 
     wait_s: float
-    coming: bool
-    staying: frozenset[str] | None
+    replica_expected: bool
+    surviving: frozenset[str] | None
 
-    def saves(self, state: ServerState) -> bool:
+    def has_surviving_replica(self, state: ServerState) -> bool:
         """Return whether the primary described by `state` has an in-sync replica that will outlive it."""
         # A replica is listed as online once the RDB is sent, but reports an offset only after loading it.
         loaded = (one for one in state.online_replicas if one.offset or state.facts.get("master_repl_offset") == "0")
-        return any(self.staying is None or one.at.host in self.staying for one in loaded)
+        return any(self.surviving is None or one.at.host in self.surviving for one in loaded)
 
 
-NOBODY = Outlook(0.0, coming=False, staying=frozenset())
-UNKNOWN = Outlook(5.0, coming=True, staying=None)
+NO_REPLICA_EXPECTED = ShardPods(0.0, replica_expected=False, surviving=frozenset())
+UNKNOWN = ShardPods(5.0, replica_expected=True, surviving=None)
 """The assumption until the API server has responded."""
 
 
@@ -349,11 +349,11 @@ class LastCopy:
     """A guard that delays the local server's shutdown while it holds the only copy of the data. Thread-safe."""
 
     def __init__(
-        self, environment: Environment, look: Callable[[float], ServerState], api: Callable[[], Api], log: Log
+        self, environment: Environment, poll: Callable[[float], ServerState], api: Callable[[], Api], log: Log
     ) -> None:
-        """Create the guard. `look` is `Watch.look_again`; `api` returns the API client or raises KubeError."""
+        """Create the guard. `poll` is `Watch.look_again`; `api` returns the API client or raises KubeError."""
         self._environment = environment
-        self._poll = look
+        self._poll = poll
         self._api = api
         self._log = log
 
@@ -362,36 +362,38 @@ class LastCopy:
 
         Calls `beat` while it waits. Never raises.
         """
-        since, outlook, queried_at, annotated = time.monotonic(), UNKNOWN, float("-inf"), False
-        state = self._poll(ASK_S)
-        while state.phase is Phase.SILENT and time.monotonic() - since < SILENT_S:
+        since, shard_pods, queried_at, annotated = time.monotonic(), UNKNOWN, float("-inf"), False
+        state = self._poll(QUERY_S)
+        while state.phase is Phase.SILENT and time.monotonic() - since < UNRESPONSIVE_S:
             beat()
-            state = self._poll(ASK_S)
+            state = self._poll(QUERY_S)
         while state.serving and not state.is_replica and state.holds_keys:
             beat()
             now = time.monotonic()
-            if now - queried_at >= ASK_S:
-                outlook, queried_at = self._ask(outlook), now
-            if not outlook.coming or outlook.saves(state):
+            if now - queried_at >= QUERY_S:
+                shard_pods, queried_at = self._query_shard(shard_pods), now
+            if not shard_pods.replica_expected or shard_pods.has_surviving_replica(state):
                 break
-            if now - since >= outlook.wait_s:
-                self._log.warning(SOURCE, "there is no more time to wait for a replica")
+            if now - since >= shard_pods.wait_s:
+                self._log.warning(
+                    SOURCE, f"stopping without an in-sync replica: none synced within {shard_pods.wait_s:g} s"
+                )
                 break
-            self._log.info(SOURCE, "no replica that stays is in sync: the server goes on until one is")
-            annotated = annotated or (outlook is not UNKNOWN and self._annotate_pod("until a replica has its data"))
+            self._log.info(SOURCE, "delaying shutdown: no replica that outlives this Pod is in sync yet")
+            annotated = annotated or (shard_pods is not UNKNOWN and self._annotate_pod("until a replica is in sync"))
             time.sleep(LAST_COPY_POLL_S)
             # A primary may be briefly unresponsive, as when it forks for a full sync. Keep its last state.
-            latest = self._poll(ASK_S)
+            latest = self._poll(QUERY_S)
             state = state if latest.phase is Phase.SILENT else latest
         if annotated:
             self._annotate_pod(None)
 
-    def answer(self, asked: http.Request) -> http.Response:
+    def answer(self, request: http.Request) -> http.Response:
         """Run `wait` for the HTTP preStop hook, which the kubelet calls for servers that switch over on SIGTERM."""
-        if asked.method != "GET":
-            return http.Response(405, b"ask by GET\n", {"Allow": "GET"})
+        if request.method != "GET":
+            return http.Response(405, b"method not allowed\n", {"Allow": "GET"})
         self.wait()
-        return http.Response(200, b"the server may end\n")
+        return http.Response(200, b"the server may stop\n")
 
     def _annotate_pod(self, text: str | None) -> bool:
         """Annotate the Pod as still serving, or remove the annotation if `text` is None. Return whether that worked.
@@ -403,14 +405,16 @@ class LastCopy:
         env = self._environment
         try:
             path = path_of("v1", "pods", env.namespace, env.pod)
-            self._api().hasty(ASK_S).merge(path, {"metadata": {"annotations": {SERVES_ON_ANNOTATION: text}}})
+            self._api().hasty(QUERY_S).merge(path, {"metadata": {"annotations": {SERVES_ON_ANNOTATION: text}}})
         except ValkeyctlError as error:
-            self._log.warning(SOURCE, f"this Pod can't be marked: {error}")
+            self._log.warning(
+                SOURCE, f"cannot update the annotation {SERVES_ON_ANNOTATION} of this Pod: {error.problem}"
+            )
             return False
         return True
 
-    def _ask(self, known: Outlook) -> Outlook:
-        """Query the API server for the shard's outlook. Return `known` if the API server is unavailable."""
+    def _query_shard(self, known: ShardPods) -> ShardPods:
+        """Query the API server for the state of the shard's Pods. Return `known` if the API server is unavailable."""
         from valkeyctl.kube.client import path_of, terminating  # noqa: PLC0415 - slow import, rarely needed
 
         env = self._environment
@@ -420,27 +424,29 @@ class LastCopy:
             return api.find(path_of("v1", "pods", namespace, pod_name(env.instance, member)))
 
         try:
-            api = self._api().hasty(ASK_S)
+            api = self._api().hasty(QUERY_S)
             own_pod = pod(env.member)
             if own_pod is None or not terminating(own_pod):
                 # Only the container is being restarted, usually because the server hangs. Do not delay that.
-                return NOBODY
+                return NO_REPLICA_EXPECTED
             workload = api.find(path_of("apps/v1", "statefulsets", namespace, workload_name(env.instance, shard)))
             if workload is None or terminating(workload):
-                return NOBODY
-            declared = (Member(shard, ordinal) for ordinal in range(int(workload["spec"].get("replicas", 0))))
+                return NO_REPLICA_EXPECTED
+            desired = (Member(shard, ordinal) for ordinal in range(int(workload["spec"].get("replicas", 0))))
             others: dict[Member, Object | None] = {}
-            for member in declared:
+            for member in desired:
                 with suppress(ApiForbidden):  # A scale-in has already revoked access to this Pod.
                     if member != env.member:
                         others[member] = pod(member)
         except ApiForbidden:
             # The RBAC rules are deleted with the instance or the shard.
-            return NOBODY
+            return NO_REPLICA_EXPECTED
         except ValkeyctlError as error:
-            self._log.warning(SOURCE, f"it isn't known whether a replica is on its way: {error}")
+            self._log.warning(SOURCE, f"cannot check whether a replica is starting: {error.problem}")
             return known
         grace_s = float(own_pod["metadata"].get("deletionGracePeriodSeconds", 0))
-        staying = {member: peer for member, peer in others.items() if peer is not None and not terminating(peer)}
-        names = {env.host_of(member) for member in staying} | {peer["status"].get("podIP") for peer in staying.values()}
-        return Outlook(min(MOST_S, grace_s - RESERVE_S), bool(others), frozenset(names))
+        surviving = {member: peer for member, peer in others.items() if peer is not None and not terminating(peer)}
+        names = {env.host_of(member) for member in surviving} | {
+            peer["status"].get("podIP") for peer in surviving.values()
+        }
+        return ShardPods(min(MAX_WAIT_S, grace_s - RESERVE_S), bool(others), frozenset(names))

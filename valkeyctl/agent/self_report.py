@@ -130,7 +130,7 @@ class StoppedServerFiles:
 
 FROZEN_S = 2.0
 """Seconds without a reply after which the server is reported as down."""
-DISK_S = 0.5
+DISK_CACHE_S = 0.5
 """Seconds for which a status read from disk is cached, unless the server's phase changes."""
 
 
@@ -205,14 +205,14 @@ class StatusReporter(ABC):
         """Return the status as of the latest poll. Raises OSError or `datadir.Unreadable` if the disk is unreadable."""
         return self._status_from(self._watch.state)
 
-    def fresh_for(self, asker: MemberStatus, timeout_s: float = 0.2) -> MemberStatus:
-        """Poll the server and return the status for the peer `asker`, with `knows_asker` set.
+    def fresh_for(self, requester: MemberStatus, timeout_s: float = 0.2) -> MemberStatus:
+        """Poll the server and return the status for the peer `requester`, with `knows_asker` set.
 
         Falls back to the latest poll after `timeout_s` seconds. Raises as `now`.
         """
-        asked_at = time.monotonic()
+        requested_at = time.monotonic()
         state = self._watch.look_again(timeout_s)
-        return replace(self._status_from(state), knows_asker=_knows(state, asker.node_id, asked_at))
+        return replace(self._status_from(state), knows_asker=_is_in_node_table(state, requester.node_id, requested_at))
 
     def or_nothing(self) -> MemberStatus:
         """Return the status, or a placeholder if it cannot be built. Used in requests to peers."""
@@ -249,7 +249,7 @@ class StatusReporter(ABC):
     def _from_disk(self) -> MemberStatus:
         with self._lock:
             now, changes = time.monotonic(), self._phase_changes
-            if self._disk_cache is None or now - self._disk_cache[0] > DISK_S or self._disk_cache[1] != changes:
+            if self._disk_cache is None or now - self._disk_cache[0] > DISK_CACHE_S or self._disk_cache[1] != changes:
                 self._disk_cache = (now, changes, self._disk())
             return self._disk_cache[2]
 
@@ -399,7 +399,7 @@ def _replication_state(state: ServerState) -> DatasetState:
     return state
 
 
-def _knows(state: ServerState, node_id: str, asked_at: float) -> bool | None:
+def _is_in_node_table(state: ServerState, node_id: str, requested_at: float) -> bool | None:
     """Return whether the server has the node in its node table, or None if that is unknown.
 
     It is unknown if the server is not serving, `node_id` is empty, or the node is absent from a poll that is older than
@@ -409,4 +409,4 @@ def _knows(state: ServerState, node_id: str, asked_at: float) -> bool | None:
         return None
     if any(line.startswith(f"{node_id} ".encode()) for line in state.nodes.splitlines()):
         return True
-    return False if state.at >= asked_at else None
+    return False if state.at >= requested_at else None

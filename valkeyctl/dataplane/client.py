@@ -8,6 +8,7 @@ import ssl
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Protocol, cast
 
 import valkey
@@ -212,6 +213,13 @@ def client_over(
     return client
 
 
+def open_tcp(address: str, port: int, timeout_s: float) -> socket.socket:
+    """Open a TCP connection with Nagle's algorithm disabled. Raises OSError."""
+    opened = socket.create_connection((address, port), timeout=timeout_s)
+    opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return opened
+
+
 @dataclass(frozen=True)
 class DirectDialer:
     """A dialer that connects to the Pod IP, for use inside Kubernetes or wherever Pod IPs are routable."""
@@ -220,12 +228,7 @@ class DirectDialer:
 
     def dial(self, endpoint: Endpoint, timeout_s: float) -> valkey.Valkey:
         """Connect over TCP. See `Dialer.dial`."""
-
-        def tcp() -> socket.socket:
-            opened = socket.create_connection((endpoint.address, endpoint.port), timeout=timeout_s)
-            opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            return opened
-
+        tcp = partial(open_tcp, endpoint.address, endpoint.port, timeout_s)
         credentials = self.credentials
         return client_over(tcp, endpoint=endpoint, credentials=credentials, timeout_s=timeout_s, tls=credentials.tls)
 

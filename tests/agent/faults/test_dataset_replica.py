@@ -161,7 +161,7 @@ def test_a_primary_that_is_to_stop_hands_over_first(line: str) -> None:
         eventually(lambda: pods.settled(FIRST), pods, 90)
         keys = pods.fill()
         with pods.connected(FIRST) as client:
-            assert "handed over" in hand_over(pods, FIRST), pods.logs()
+            assert "switchover complete" in hand_over(pods, FIRST), pods.logs()
             assert pods.rw() == (pods.pods[pods.primaries()[0]].name,)
             eventually(client.gone, pods)
         eventually(lambda: pods.settled() and pods.primaries() != [FIRST], pods, 90)

@@ -40,7 +40,7 @@ def test_a_primary_that_is_to_stop_hands_over_first(line: str) -> None:
         keys = pods.fill()
         with Writer(pods) as writer:
             writer.await_more()
-            assert "handed over" in hand_over(pods, FIRST), pods.logs()
+            assert "switchover complete" in hand_over(pods, FIRST), pods.logs()
             assert pods.primaries() != [FIRST]
             writer.await_more()
         eventually(client.gone, pods)
@@ -55,7 +55,7 @@ def test_sentinels_that_were_told_to_forget_it_are_not_told_again_by_who_stops()
     with watched("9.1") as (pods, watching):
         mark_destroying(pods.api, NAMESPACE, INSTANCE, OWNER)
         watching.tell_all("SENTINEL REMOVE", NAME)
-        assert "handed over" in hand_over(pods, FIRST), pods.logs()
+        assert "switchover complete" in hand_over(pods, FIRST), pods.logs()
         assert pods.primaries() != [FIRST]
         assert watching.asked().naming == ()
 

@@ -252,7 +252,7 @@ def test_live_before_it_is_ready(pod: Pod) -> None:
     pod.start()
     assert pod.sh("probe.sh", "live").returncode == 0
     _eventually(lambda: pod.probe("/started") == (200, "the server is serving"))
-    assert pod.probe("/ready") == (503, "knows no cluster in which slots are served")
+    assert pod.probe("/ready") == (503, "is not in a cluster that serves slots")
     pod.client().execute_command("CLUSTER ADDSLOTSRANGE", 0, 16383)
     _eventually(pod.ready)
     assert pod.probe("/alive") == (200, "all threads are running")
@@ -325,7 +325,7 @@ def test_a_replica_is_ready_when_it_is_in_sync(line: str, tmp_path: Path) -> Non
         _eventually(lambda: node in str(replica.client().execute_command("CLUSTER NODES")))
         replica.client().config_set("masterauth", "another")
         _eventually(lambda: _done(lambda: replica.client().execute_command("CLUSTER REPLICATE", node)))
-        _eventually(lambda: replica.probe("/ready") == (503, "is a replica without its primary"))
+        _eventually(lambda: replica.probe("/ready") == (503, "is a replica whose link to its primary is down"))
         assert replica.sh("probe.sh", "live").returncode == 0
         replica.client().config_set("masterauth", "hunter2")
         _eventually(replica.ready)

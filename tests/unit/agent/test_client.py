@@ -66,7 +66,7 @@ def test_an_invalid_reply_raises(serve: Serve, sent: bytes) -> None:
 def test_a_truncated_reply_raises(serve: Serve, sent: bytes) -> None:
     server = serve(lambda _: sent)
     threading.Timer(0.2, server.hang_up).start()
-    with Link("127.0.0.1", server.port, 5) as link, pytest.raises(OSError, match=r"hung up|reset"):
+    with Link("127.0.0.1", server.port, 5) as link, pytest.raises(OSError, match=r"closed the connection|reset"):
         link.ask(("X",))
 
 

@@ -64,8 +64,8 @@ def copied_by(host: str) -> tuple[str, ...]:
 @pytest.fixture
 def kubernetes(monkeypatch: pytest.MonkeyPatch) -> Kubernetes:
     monkeypatch.setattr(prestop, "LAST_COPY_POLL_S", 0.001)
-    monkeypatch.setattr(prestop, "ASK_S", 0.0)
-    monkeypatch.setattr(prestop, "SILENT_S", 0.001)
+    monkeypatch.setattr(prestop, "QUERY_S", 0.0)
+    monkeypatch.setattr(prestop, "UNRESPONSIVE_S", 0.001)
     return Kubernetes()
 
 
@@ -150,5 +150,5 @@ def test_a_primary_that_is_silent_at_first_is_waited_for_too(
     kubernetes: Kubernetes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It forks just then, to copy everything to its replica."""
-    monkeypatch.setattr(prestop, "SILENT_S", 5.0)
+    monkeypatch.setattr(prestop, "UNRESPONSIVE_S", 5.0)
     assert looks(kubernetes, (), ALONE, copied_by("10.0.0.2")) == 3

@@ -74,12 +74,12 @@ def test_tells_what_the_server_tells(watched: Watched) -> None:
     assert (state.nodes, state.cluster_info, state.info) == (NODES, CLUSTER, PRIMARY)
     assert state.not_ready == ""
     assert watched.beats > 0
-    assert "watch: the server is a primary, ready" in watched.log.getvalue()
+    assert "monitor: the server is a primary, ready" in watched.log.getvalue()
 
 
 def test_notices_the_end_of_the_server_at_once(watched: Watched) -> None:
     watched.until(lambda state: state.serving)
-    watched.watch._what = replace(watched.watch._what, at_rest_s=30.0)
+    watched.watch._query = replace(watched.watch._query, at_rest_s=30.0)
     watched.watch.look_again(5.0)
     watched.server.end()
     state = watched.until(lambda state: state.phase is Phase.DOWN)  # Long before the next look is due.
@@ -129,7 +129,7 @@ def test_a_refused_password_is_told(watched: Watched) -> None:
     watched.sign_in = b"-WRONGPASS no such user\r\n"
     watched.server.hang_up()
     state = watched.until(lambda state: state.phase is Phase.REFUSING)
-    assert state.not_ready == "the server is refusing: WRONGPASS no such user"
+    assert state.not_ready == "the server is rejecting commands: WRONGPASS no such user"
 
 
 def test_a_silent_server_is_told_as_such(watched: Watched) -> None:
@@ -137,7 +137,7 @@ def test_a_silent_server_is_told_as_such(watched: Watched) -> None:
     watched.look = b""
     watched.watch.poke()
     state = watched.until(lambda state: state.phase is Phase.SILENT)
-    assert "no answer" in state.not_ready
+    assert "no reply" in state.not_ready
 
 
 def test_a_server_is_waited_for(watched: Watched) -> None:
@@ -153,11 +153,11 @@ def test_a_server_is_waited_for(watched: Watched) -> None:
     ("info", "cluster", "why"),
     [
         (PRIMARY, CLUSTER, ""),
-        (PRIMARY, b"cluster_size:0\r\n", "knows no cluster in which slots are served"),
+        (PRIMARY, b"cluster_size:0\r\n", "is not in a cluster that serves slots"),
         (REPLICA % (b"up", 0), CLUSTER, ""),
-        (REPLICA % (b"down", 0), CLUSTER, "is a replica without its primary"),
+        (REPLICA % (b"down", 0), CLUSTER, "is a replica whose link to its primary is down"),
         (REPLICA % (b"up", 1), CLUSTER, "is a replica that is not yet in sync"),
-        (REPLICA % (b"up", 0), b"", "knows no cluster in which slots are served"),
+        (REPLICA % (b"up", 0), b"", "is not in a cluster that serves slots"),
     ],
 )
 def test_ready_is_who_serves(info: bytes, cluster: bytes, why: str) -> None:

@@ -110,7 +110,7 @@ def test_a_question_is_no_answer() -> None:
 
 def test_nobody_tells_for_another() -> None:
     one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
-    with pytest.raises(NotOurs, match="another member"):
+    with pytest.raises(NotOurs, match=f"status of {THIRD}"):
         one.read_answer(OTHER, NONCE, other.answer(ONE, NONCE, MemberStatus(THIRD)))
 
 
@@ -161,7 +161,7 @@ def test_asks_all_at_once_and_takes_what_comes(answering: Callable[[PeerApi, str
     for _ in range(2):
         assert mine.ask([OTHER, THIRD, nobody, Member(9, 9), ONE], 5.0) == {OTHER: MemberStatus(OTHER, held=True)}
     assert mine.missing == {THIRD, nobody, Member(9, 9)}
-    assert log.getvalue().count("s1-0 isn't at 127.9.0.3 any more") == 1, "told once"
+    assert log.getvalue().count("ignoring s1-0 at 127.9.0.3") == 1, "told once"
     assert mine.ask([], 5.0) == {}
 
 

@@ -24,21 +24,21 @@ from valkeyctl.kube.labels import CLUSTER, FAILOVER
 
 ACL_FILE = "users.acl"
 _file_lock = threading.Lock()
-REPLICAS_AT_PRIMARIES = ("+ping", "+replconf", "+psync", "+sync")
+REPLICATION_COMMANDS = ("+ping", "+replconf", "+psync", "+sync")
 """The commands that a replica needs on its primary.
 
 Source: https://valkey.io/topics/acl/, "ACL rules for Sentinel and Replicas".
 """
 
 
-def replica_user(place: Environment) -> str:
+def replica_user(environment: Environment) -> str:
     """Return the ACL user that replicas authenticate as. No other instance has a user of that name (ADR 0013)."""
-    return f"_replica.{place.instance}.{place.namespace}"
+    return f"_replica.{environment.instance}.{environment.namespace}"
 
 
 def replica_rule(passwords: Passwords) -> tuple[str, ...]:
     """Return the ACL rules of the replication user."""
-    return ("on", *_hashes(passwords), *REPLICAS_AT_PRIMARIES)
+    return ("on", *_hashes(passwords), *REPLICATION_COMMANDS)
 
 
 def users_file(passwords: Passwords, sentinels: Sequence[str] = (), *, replicas: str = "") -> str:
@@ -59,12 +59,12 @@ def users_file(passwords: Passwords, sentinels: Sequence[str] = (), *, replicas:
     return "".join(f"{user}\n" for user in users)
 
 
-def write_acl_file(place: Environment) -> None:
+def write_acl_file(environment: Environment) -> None:
     """Write the ACL file from the `AppliedConfig`. Idempotent and thread-safe. Raises OSError or ValueError."""
-    replicas = "" if place.architecture == CLUSTER else replica_user(place)
+    replicas = "" if environment.architecture == CLUSTER else replica_user(environment)
     with _file_lock:
-        users = users_file(AppliedConfig(place.run).passwords, wanted(place), replicas=replicas)
-        replace_file(place.run / ACL_FILE, users.encode())
+        users = users_file(AppliedConfig(environment.run).passwords, wanted(environment), replicas=replicas)
+        replace_file(environment.run / ACL_FILE, users.encode())
 
 
 def _hashes(passwords: Passwords) -> tuple[str, ...]:
@@ -84,40 +84,40 @@ MOST = 8
 Password = TypeVar("Password", str, bytes)
 
 
-def told(place: Environment) -> tuple[str, ...]:
+def told(environment: Environment) -> tuple[str, ...]:
     """Return the hashes that the server currently accepts, newest first. Raises OSError."""
-    file = place.run / SENTINEL_PASSWORDS_FILE
+    file = environment.run / SENTINEL_PASSWORDS_FILE
     return tuple(read_shared(file).decode().split()) if file.exists() else ()
 
 
-def wanted(place: Environment) -> tuple[str, ...]:
+def wanted(environment: Environment) -> tuple[str, ...]:
     """Return the hashes that the server should accept: the mounted password's, then the earlier ones.
 
     The result is empty in topologies without Sentinels. Raises OSError.
     """
-    if place.architecture != FAILOVER:
+    if environment.architecture != FAILOVER:
         return ()
-    known, mounted = told(place), _mounted_hash(place)
+    known, mounted = told(environment), _mounted_hash(environment)
     return with_former(mounted, known) if mounted else known
 
 
-def with_former(now: Password, known: tuple[Password, ...]) -> tuple[Password, ...]:
-    """Return the password `now` followed by the `known` ones, limited to `MOST` entries.
+def with_former(current: Password, known: tuple[Password, ...]) -> tuple[Password, ...]:
+    """Return the password `current` followed by the `known` ones, limited to `MOST` entries.
 
     The oldest is always kept, because Sentinels that have not restarted still use it.
     """
-    passwords = (now, *(password for password in known if password != now))
+    passwords = (current, *(password for password in known if password != current))
     return passwords if len(passwords) <= MOST else (*passwords[: MOST - 1], passwords[-1])
 
 
-def note(place: Environment, hashes: tuple[str, ...]) -> None:
+def note(environment: Environment, hashes: tuple[str, ...]) -> None:
     """Record the hashes that the server accepts. Raises OSError."""
-    replace_file(place.run / SENTINEL_PASSWORDS_FILE, "\n".join(hashes).encode())
+    replace_file(environment.run / SENTINEL_PASSWORDS_FILE, "\n".join(hashes).encode())
 
 
-def _mounted_hash(place: Environment) -> str:
+def _mounted_hash(environment: Environment) -> str:
     try:
-        secret = place.sentinel_secret.read_bytes()
+        secret = environment.sentinel_secret.read_bytes()
     except FileNotFoundError:
         return ""
     return sha256(secret).hexdigest() if secret else ""
@@ -133,20 +133,22 @@ class SentinelUserSync:
     """The loop that keeps the local server accessible to the Sentinels while their password changes."""
 
     def __init__(
-        self, place: Environment, own_server: Callable[[], Link], all_have_it: Callable[[], bool], log: Log
+        self,
+        environment: Environment,
+        own_server: Callable[[], Link],
+        all_sentinels_updated: Callable[[], bool],
+        log: Log,
     ) -> None:
         """Create the loop.
 
         Args:
             own_server: Returns an authenticated connection, or raises OSError or MalformedReply.
-            all_have_it: Checks whether every Sentinel in the spec accepts the mounted password.
+            all_sentinels_updated: Checks whether every Sentinel in the spec accepts the mounted password.
         """
-        self._environment, self._own_server, self._all_sentinels_updated, self._log = (
-            place,
-            own_server,
-            all_have_it,
-            log,
-        )
+        self._environment = environment
+        self._own_server = own_server
+        self._all_sentinels_updated = all_sentinels_updated
+        self._log = log
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
         """Call `look` periodically until `stopping` is set."""
@@ -162,20 +164,21 @@ class SentinelUserSync:
         """
         applied, desired = told(self._environment), wanted(self._environment)
         if desired != applied:
-            if self._tell():
+            if self._reload_acl():
                 note(self._environment, desired)
                 self._log.info(
-                    "sentinels", "the server takes the Sentinels' changed password, and the former ones for now"
+                    "sentinels",
+                    "added the new Sentinel password; the previous ones stay valid until all Sentinels use it",
                 )
         elif len(applied) > 1 and self._all_sentinels_updated():
             # Record first, because the ACL file is rendered from the recorded hashes.
             note(self._environment, applied[:1])
-            if self._tell():
-                self._log.info("sentinels", "all Sentinels have the changed password; the former is taken no more")
+            if self._reload_acl():
+                self._log.info("sentinels", "removed the previous Sentinel passwords: all Sentinels use the new one")
             else:
                 note(self._environment, applied)
 
-    def _tell(self) -> bool:
+    def _reload_acl(self) -> bool:
         """Render the ACL file, run `ACL LOAD`, and return whether both succeeded."""
         try:
             with self._own_server() as link:
@@ -184,7 +187,7 @@ class SentinelUserSync:
         except (OSError, MalformedReply, ValueError):
             return False  # A server that is down gets the current passwords when it starts.
         if isinstance(reply, ErrorReply):
-            self._log.warning("sentinels", f"the server refuses the users that it is to have: {reply.text}")
+            self._log.warning("sentinels", f"ACL LOAD failed: {reply.text}")
             return False
         return True
 
@@ -203,20 +206,18 @@ class ReplicationUserSync:
 
     def __init__(
         self,
-        place: Environment,
+        environment: Environment,
         watch: Watch,
         member_at: Callable[[str], Member | None],
         server_at: Callable[[str, int], Link],
         log: Log,
     ) -> None:
         """Create the loop. `server_at` returns a connection as the `default` user, or raises OSError."""
-        self._environment, self._watch, self._member_at, self._server_at, self._log = (
-            place,
-            watch,
-            member_at,
-            server_at,
-            log,
-        )
+        self._environment = environment
+        self._watch = watch
+        self._member_at = member_at
+        self._server_at = server_at
+        self._log = log
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
         """Call `look` periodically until `stopping` is set."""
@@ -251,9 +252,9 @@ class ReplicationUserSync:
         rule = replica_rule(AppliedConfig(self._environment.run).passwords)
         reply = link.ask(("ACL", "SETUSER", user, *rule))[0]
         if isinstance(reply, ErrorReply):
-            self._log.warning("replication", f"{primary} refuses to know {user}: {reply.text}")
+            self._log.warning("replication", f"ACL SETUSER {user} failed on {primary}: {reply.text}")
         else:
-            self._log.info("replication", f"{primary} didn't know {user}, as whom its replicas sign in, and was told")
+            self._log.info("replication", f"recreated the replication user {user} on {primary}: it was missing")
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -264,7 +265,7 @@ class ReplicationUserSync:
 # a minute late. The state is kept in `AppliedConfig`, so a restarted agent resumes the rotation. Every wait is bounded,
 # because the old password may have leaked.
 
-ASK_EVERY_S = 1.0
+CHECK_INTERVAL_S = 1.0
 """Seconds between checks of the members that do not accept the new password yet."""
 
 
@@ -306,7 +307,7 @@ class Rotation:
             pace: The time limits.
             now: A monotonic clock in seconds.
         """
-        self._applied, self._tell, self._missing, self._note = kept, tell, missing, note
+        self._applied, self._apply_to_server, self._missing, self._log = kept, tell, missing, note
         self._pace, self._now = pace, now
         self._began_at = now()
         self._agreed_at: float | None = None
@@ -331,7 +332,7 @@ class Rotation:
         former = tuple(old for old in (applied.current, *applied.former) if old != password)
         if self._apply(Passwords(password, former, applied.primary)):
             self._began_at, self._agreed_at, self._checked_at = self._now(), None, float("-inf")
-            self._note("the server takes the new password, and the former one for now")
+            self._log("password rotation started: the server accepts the new and the previous password")
 
     def go_on(self) -> None:
         """Take the next step of the rotation if it is due. Call it about once a second while `open`."""
@@ -339,29 +340,29 @@ class Rotation:
             return
         applied, now = self._applied, self._now()
         waited_s = now - self._began_at
-        pending = self._ask(applied.current, now)
+        pending = self._pending_members(applied.current, now)
         if applied.primary != applied.current:
             if (not pending or waited_s >= self._pace.move_s) and self._apply(
                 Passwords(applied.current, applied.former, applied.current)
             ):
-                self._note("the server signs in to its primary with the new password")
+                self._log("password rotation: set primaryauth to the new password")
             return
         agreed_s = None if self._agreed_at is None else now - self._agreed_at
         if (agreed_s is not None and agreed_s >= self._pace.old_s) or waited_s >= self._pace.give_up_s:
-            late = f"; it was never seen that {', '.join(pending)} took the new one" if pending else ""
+            unconfirmed = f"; {', '.join(pending)} never confirmed the new one" if pending else ""
             if self._apply(Passwords(applied.current, (), applied.current)):
-                self._note(f"the server takes the former password no more{late}")
+                self._log(f"password rotation finished: removed the previous password{unconfirmed}")
 
-    def _ask(self, password: bytes, now: float) -> Collection[str]:
+    def _pending_members(self, password: bytes, now: float) -> Collection[str]:
         """Return the members that do not accept the password yet. Stops checking once all have accepted it."""
-        if self._agreed_at is None and now - self._checked_at >= ASK_EVERY_S:
+        if self._agreed_at is None and now - self._checked_at >= CHECK_INTERVAL_S:
             self._checked_at, self._pending = now, self._missing(password)
             if not self._pending:
                 self._agreed_at = now
         return self._pending
 
     def _apply(self, passwords: Passwords) -> bool:
-        if not self._tell(passwords):
+        if not self._apply_to_server(passwords):
             return False
         self._applied = passwords
         return True

@@ -15,16 +15,16 @@ from pathlib import Path
 # The kubelet updates a mount atomically by swapping a symbolic link. A process that reads the files one by one can
 # still get a mix of old and new contents, or find a file missing.
 
-PATIENCE_S = 0.1
+READ_TIMEOUT_S = 0.1
 """Seconds for which a read is retried. A swap takes a fraction of that."""
-AGAIN_S = 0.01
+RETRY_S = 0.01
 
 
 class Swapped(OSError):  # noqa: N818
     """An error raised when files change while they are being read."""
 
 
-def read_together(paths: Iterable[Path], *, patience_s: float = PATIENCE_S) -> dict[Path, bytes]:
+def read_together(paths: Iterable[Path], *, patience_s: float = READ_TIMEOUT_S) -> dict[Path, bytes]:
     """Read the files as one consistent snapshot, retrying for up to `patience_s` seconds.
 
     Raises Swapped if the files keep changing, and another OSError, such as FileNotFoundError, if one cannot be read.
@@ -36,11 +36,11 @@ def read_together(paths: Iterable[Path], *, patience_s: float = PATIENCE_S) -> d
             contents = {path: path.read_bytes() for path in all_paths}
             if [_fingerprint(path) for path in all_paths] == before:
                 return contents
-            raise Swapped("files that belong together were changed while they were read")
+            raise Swapped("the mounted files changed while they were being read")
         except OSError:
             if time.monotonic() >= deadline:
                 raise
-        time.sleep(AGAIN_S)
+        time.sleep(RETRY_S)
 
 
 def _fingerprint(path: Path) -> tuple[int, ...]:
@@ -70,7 +70,7 @@ Attributes:
 
 _BASE, _LIVE = "base.conf", LIVE
 _CURRENT, _FORMER, _PRIMARY = "password", "password.former", "password.primary"
-_APART = "password.apart"
+_ISOLATED = "password.apart"
 
 
 @dataclass(frozen=True)
@@ -148,19 +148,19 @@ class AppliedConfig:
     @property
     def signs_in_with(self) -> bytes:
         """Return the value for `primaryauth`. While `is_apart`, it is a random one that no primary accepts."""
-        return read_shared(self.run / (_APART if self.is_apart else _PRIMARY))
+        return read_shared(self.run / (_ISOLATED if self.is_apart else _PRIMARY))
 
     @property
     def is_apart(self) -> bool:
         """Return whether the server is isolated, which means that it must not replicate any primary."""
-        return (self.run / _APART).exists()
+        return (self.run / _ISOLATED).exists()
 
     def keep_apart(self, *, apart: bool) -> None:
         """Store whether the server is isolated. See `is_apart`."""
         if apart:
-            replace_file(self.run / _APART, secrets.token_hex(16).encode())
+            replace_file(self.run / _ISOLATED, secrets.token_hex(16).encode())
         else:
-            (self.run / _APART).unlink(missing_ok=True)
+            (self.run / _ISOLATED).unlink(missing_ok=True)
 
     def write_passwords(self, passwords: Passwords) -> None:
         """Store the passwords. The former ones go first, so a concurrent reader always finds an accepted one."""

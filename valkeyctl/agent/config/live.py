@@ -19,7 +19,7 @@ from valkeyctl.dataplane.info import BUFFERS, differing, listed_replicas, pairs_
 # Directives. They are applied in a single `CONFIG SET`, so either all of them change or none does.
 
 MAXMEMORY = "maxmemory"
-LEAST_REPLICAS = "min-replicas-to-write"
+MIN_REPLICAS = "min-replicas-to-write"
 _LINE = re.compile(r'(?P<name>[\w-]+) (?:"(?P<quoted>(?:[^"\\]|\\.)*)"|(?P<plain>.+))')
 
 
@@ -72,17 +72,17 @@ def _minor_version(version: str) -> tuple[int, ...]:
     return tuple(int(part) for part in version.split(".")[:2])
 
 
-def replicas_in_touch(facts: Mapping[str, str]) -> float:
+def replicas_in_touch(info: Mapping[str, str]) -> float:
     """Return the number of in-sync replicas in `INFO`, or infinity for a replica, which needs none. Pure."""
-    if facts.get("role") == "slave":
+    if info.get("role") == "slave":
         return math.inf
     # A replica that is still loading is listed as online, but has not acknowledged an offset.
-    return sum(one.online and one.offset > 0 and one.lag_s in (0, 1) for one in listed_replicas(facts))
+    return sum(one.online and one.offset > 0 and one.lag_s in (0, 1) for one in listed_replicas(info))
 
 
 def wanted(
     text: str,
-    kept: str,
+    applied: str,
     defaults: Mapping[str, str],
     *,
     memory_limit: int | None = None,
@@ -96,7 +96,7 @@ def wanted(
 
     Args:
         text: The live directives in the spec.
-        kept: The live directives that were last applied.
+        applied: The live directives that were last applied.
         defaults: The server's default values.
         memory_limit: The memory limit of this Pod's server container in bytes, or None if it has none.
         declared_limit: The memory limit of a new Pod. If it is larger, directives that need more memory are postponed.
@@ -104,13 +104,13 @@ def wanted(
         in_touch: The result of `replicas_in_touch`. An increase of `min-replicas-to-write` is postponed until enough
             replicas are in sync, because the primary would refuse all writes meanwhile.
     """
-    declared, before = read_directives(text), read_directives(kept)
-    removed = {name: defaults[name] for name in before if name not in declared and name in defaults}
-    forgotten = tuple(sorted(name for name in before if name not in declared and name not in defaults))
-    settings = {**removed, **declared}
+    desired, before = read_directives(text), read_directives(applied)
+    removed = {name: defaults[name] for name in before if name not in desired and name in defaults}
+    forgotten = tuple(sorted(name for name in before if name not in desired and name not in defaults))
+    settings = {**removed, **desired}
     postponed = {
-        name: f"{value!r} takes a newer server; a new Pod will have it"
-        for name, value in declared.items()
+        name: f"{value!r} needs a newer server version; it applies when the Pod is replaced"
+        for name, value in desired.items()
         if name in too_new
     }
     maxmemory = settings.get(MAXMEMORY, "")
@@ -119,28 +119,28 @@ def wanted(
         increases = limit_grows and 0 < int(before.get(MAXMEMORY, "0")) < int(maxmemory)
         if increases or not 0 < int(maxmemory) < memory_limit:
             postponed[MAXMEMORY] = (
-                f"{maxmemory} is too much for this Pod, whose limit is {memory_limit}; a new one has it"
+                f"{maxmemory} is too high for this Pod's memory limit, {memory_limit}; it applies to the next Pod"
             )
-        if limit_grows and BUFFERS in declared:
-            postponed[BUFFERS] = "it goes by the memory of a new Pod, which will have it"
-    min_replicas, awaited = declared.get(LEAST_REPLICAS, ""), 0
-    if min_replicas.isdigit() and int(min_replicas) > max(in_touch, int(before.get(LEAST_REPLICAS, "0"))):
+        if limit_grows and BUFFERS in desired:
+            postponed[BUFFERS] = "it is sized for the new memory limit; it applies when the Pod is replaced"
+    min_replicas, awaited = desired.get(MIN_REPLICAS, ""), 0
+    if min_replicas.isdigit() and int(min_replicas) > max(in_touch, int(before.get(MIN_REPLICAS, "0"))):
         awaited = int(min_replicas)
-        postponed[LEAST_REPLICAS] = (
-            f"{min_replicas!r} waits until so many are in touch; until then no write would be taken"
+        postponed[MIN_REPLICAS] = (
+            f"{min_replicas!r} applies once that many replicas are in sync; the primary would reject writes now"
         )
     if postponed:
         settings = {name: value for name, value in settings.items() if name not in postponed}
         settings |= {name: before[name] for name in postponed if name in before}
-        text = _with_previous_values(text, kept, postponed)
+        text = _with_previous_values(text, applied, postponed)
     return Wanted(settings, text, postponed, forgotten, awaited)
 
 
-def _with_previous_values(text: str, kept: str, names: Collection[str]) -> str:
-    """Return `text` with its lines for the directives `names` replaced by those in `kept`, if there are any."""
+def _with_previous_values(text: str, applied: str, names: Collection[str]) -> str:
+    """Return `text` with its lines for the directives `names` replaced by those in `applied`, if there are any."""
     lines = [line for line in text.splitlines() if line.partition(" ")[0] not in names]
-    former = [line for line in kept.splitlines() if line.partition(" ")[0] in names]
-    return "\n".join([*lines, *former, ""])
+    previous = [line for line in applied.splitlines() if line.partition(" ")[0] in names]
+    return "\n".join([*lines, *previous, ""])
 
 
 def version_of(link: Link) -> str:
@@ -172,7 +172,7 @@ def tell(link: Link, settings: Mapping[str, str]) -> dict[str, str]:
         raise Refused(reply.text)
     actual = found_in(link, changed)
     for name, value in differing(changed, actual).items():
-        raise Refused(f"{name} was set to {value!r} and is {actual.get(name)!r}")
+        raise Refused(f"CONFIG GET {name} returns {actual.get(name)!r} after it was set to {value!r}")
     return changed
 
 
@@ -188,7 +188,7 @@ _FILES = (
     "tls-dh-params-file",
 )
 
-_Picture: TypeAlias = Mapping[str, tuple[str, str]]
+_Snapshot: TypeAlias = Mapping[str, tuple[str, str]]
 """A consistent snapshot of each TLS directive's path and file digest. Files that the agent cannot read are omitted."""
 
 
@@ -196,9 +196,9 @@ class Certificates:
     """The certificate reloader of one server. `look` is cheap enough to call every few seconds."""
 
     def __init__(self) -> None:
-        self._loaded: _Picture | None = None
-        self._refused: _Picture | None = None
-        self._previous: _Picture | None = None
+        self._loaded: _Snapshot | None = None
+        self._refused: _Snapshot | None = None
+        self._previous: _Snapshot | None = None
 
     def look(self, link: Link) -> bool:
         """Reload the server's TLS files if they have changed, and return whether they were renewed. Idempotent.
@@ -226,7 +226,7 @@ class Certificates:
         self._loaded = current
         return renewed
 
-    def _snapshot(self, files: Mapping[str, str]) -> _Picture | None:
+    def _snapshot(self, files: Mapping[str, str]) -> _Snapshot | None:
         """Return a snapshot of the files, or None during a swap: a file is changing, or a loaded one is missing."""
         readable = {name: path for name, path in files.items() if os.access(path, os.R_OK)}
         before = self._loaded or {}

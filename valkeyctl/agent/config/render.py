@@ -49,13 +49,13 @@ def write(environment: Environment) -> None:
             raise NotRendered(str(error)) from error
 
 
-def follow(environment: Environment, whom: Address | None, *, writable: bool = False) -> None:
+def follow(environment: Environment, upstream: Address | None, *, writable: bool = False) -> None:
     """Record the role with which the server of a replication group starts next.
 
-    The server starts as the primary if `writable`, and otherwise as a replica of `whom`, or of `NOBODY` if that is
+    The server starts as the primary if `writable`, and otherwise as a replica of `upstream`, or of `NOBODY` if that is
     None. Idempotent. Raises NotRendered.
     """
-    primary = whom or NOBODY
+    primary = upstream or NOBODY
     line = "" if writable else f'replicaof "{primary.host}" {primary.port}'
     try:
         replace_file(environment.run / FOLLOW_FILE, line.encode())
@@ -63,13 +63,13 @@ def follow(environment: Environment, whom: Address | None, *, writable: bool = F
         raise NotRendered(str(error)) from error
 
 
-def _appendonly_override(environment: Environment, kept: AppliedConfig) -> str:
+def _appendonly_override(environment: Environment, applied: AppliedConfig) -> str:
     """Return an `appendonly` override if the newest data is not in the file that the configuration selects."""
-    configured, _ = persistence(kept.base, kept.live)
-    load_aof = loads_log(environment.data, kept.base, kept.live)
+    configured, _ = persistence(applied.base, applied.live)
+    load_aof = loads_log(environment.data, applied.base, applied.live)
     if load_aof is configured:
         return ""
-    comment = "# The newer data is there. It is told the declared value when it runs."
+    comment = "# Load the newer of the AOF and the RDB file. The agent sets the configured value after the start."
     return f"{comment}\nappendonly {'yes' if load_aof else 'no'}\n"
 
 
@@ -103,7 +103,7 @@ def _pod_lines(environment: Environment, primary_password: bytes) -> str:
     escaped = "".join(f"\\x{byte:02x}" for byte in primary_password)
     lines = (
         "",
-        "# What this Pod alone has.",
+        "# Settings specific to this Pod.",
         f'aclfile "{environment.run / acl.ACL_FILE}"',
         # All members share the password.
         f'primaryauth "{escaped}"',

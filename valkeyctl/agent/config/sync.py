@@ -58,14 +58,14 @@ def copy_anew(link: Link) -> bool:
     Returns False while the link is down, because the replica may hold the only copy. A primary is left unchanged.
     Raises as `Link.ask`.
     """
-    facts = fields_of(link.ask(("INFO", "replication"))[0])
-    if facts.get("role") != "slave":
+    info = fields_of(link.ask(("INFO", "replication"))[0])
+    if info.get("role") != "slave":
         return True
-    if facts.get("master_link_status") != "up":
+    if info.get("master_link_status") != "up":
         return False
     # `REPLICAOF NO ONE` starts a new replication history, which rules out a partial sync. The transaction keeps clients
     # from ever seeing the server as a primary.
-    upstream = ("REPLICAOF", facts["master_host"], facts["master_port"])
+    upstream = ("REPLICAOF", info["master_host"], info["master_port"])
     result = link.ask(("MULTI",), ("REPLICAOF", "NO", "ONE"), upstream, ("EXEC",))[-1]
     return isinstance(result, list) and not any(isinstance(reply, ErrorReply) for reply in result)
 
@@ -73,17 +73,17 @@ def copy_anew(link: Link) -> bool:
 # ----------------------------------------------------------------------------------------------------------------------
 # The sync loop for directives, passwords and certificates.
 
-PART = "config"
-STEP_S = 0.5
+SOURCE = "config"
+INTERVAL_S = 0.5
 """Seconds between passes of the loop."""
 CHECK_S = 5.0
 """Seconds between checks for configuration drift and changed certificates."""
-AGAIN_S = 60.0
+RETRY_S = 60.0
 """Seconds before rejected directives are retried. Whether they are valid may depend on other changes."""
-ANSWER_S = 2.0
-CONNECT_AGAIN_S = 30.0
-NO_HURRY = Pace()
-CONFIRM_S = 1.0
+REPLY_TIMEOUT_S = 2.0
+RECONNECT_S = 30.0
+DEFAULT_TIMEOUTS = Pace()
+CONFIRM_TIMEOUT_S = 1.0
 
 
 class ConfigSync:
@@ -98,7 +98,7 @@ class ConfigSync:
         *,
         api: Callable[[], Api] = lambda: connect(None, None),
         variables: Mapping[str, str] = os.environ,
-        pace: Pace = NO_HURRY,
+        pace: Pace = DEFAULT_TIMEOUTS,
         check_s: float = CHECK_S,
     ) -> None:
         self._runtime, self._connect_api, self._pace, self._check_s = runtime, api, pace, check_s
@@ -110,7 +110,7 @@ class ConfigSync:
         self._memory_limit = int(limit) if limit.isdigit() else None
         self._applied = AppliedConfig(self._environment.run)
         self._changed = threading.Event()
-        self._declared: dict[str, str] | None = None  # The ConfigMap's data.
+        self._config_map: dict[str, str] | None = None  # The ConfigMap's data.
         self._password: bytes | None = None
         self._rotation: Rotation | None = None
         self._confirmed: tuple[bytes, set[tuple[Member, str]]] = (b"", set())
@@ -118,68 +118,68 @@ class ConfigSync:
         self._tried: dict[str, str] | None = None
         self._tried_at = self._checked_at = float("-inf")
         self._drifted = self._needs_full_sync = False
-        self._awaited = 0  # See `Wanted.awaited`.
-        self._run = ""
+        self._awaited_replicas = 0  # See `Wanted.awaited`.
+        self._run_id = ""
         self._last_logged: dict[str, str] = {}
 
     def run(self) -> None:
         """Apply changes until the agent stops."""
-        follows: list[Follow] = []
+        watches: list[Follow] = []
         connect_at = float("-inf")
         try:
             while not self._runtime.stopping.is_set():
-                self._runtime.beat(PART)
-                if not follows and time.monotonic() >= connect_at:
-                    connect_at = time.monotonic() + CONNECT_AGAIN_S
-                    follows = self._connect()
+                self._runtime.beat(SOURCE)
+                if not watches and time.monotonic() >= connect_at:
+                    connect_at = time.monotonic() + RECONNECT_S
+                    watches = self._connect()
                 if self._runtime.server.state.serving:
-                    self._step()
-                self._changed.wait(STEP_S)
+                    self._sync()
+                self._changed.wait(INTERVAL_S)
                 self._changed.clear()
         finally:
-            for follow in follows:
-                follow.stop()
+            for watch in watches:
+                watch.stop()
 
     def _connect(self) -> list[Follow]:
         """Start the watches and return them. Without API access, return none; the drift checks still run."""
         try:
             self._api = self._connect_api()
         except KubeError as error:
-            self._log_once("api", f"changes can't be followed: {error}", bad=True)
+            self._log_once("api", f"cannot watch for configuration changes: {error.problem}", warning=True)
             return []
-        return self._follow(self._api)
+        return self._start_watches(self._api)
 
     # --- Watches -------------------------------------------------------------------------------------------------
 
-    def _follow(self, api: Api) -> list[Follow]:
+    def _start_watches(self, api: Api) -> list[Follow]:
         namespace, instance = self._environment.namespace, self._environment.instance
         objects: list[tuple[str, str, Callable[[dict[str, Any] | None], None]]] = [
             ("configmaps", config_name(instance), self._on_config_map)
         ]
         if self._secret:
             objects.append(("secrets", self._secret, self._on_secret))
-        follows: list[Follow] = []
+        watches: list[Follow] = []
         for plural, name, on_change in objects:
-            follow = Follow(
+            watch = Follow(
                 api,
                 path_of("v1", plural, namespace),
                 name,
                 seen=on_change,
-                failed=lambda error, name=name: self._log_once(name, f"{name} can't be followed: {error}", bad=True),
-                well=lambda name=name: self._log_once(name, f"{name} is followed again"),
+                failed=lambda error, name=name: self._log_once(name, f"cannot watch {name}: {error}", warning=True),
+                well=lambda name=name: self._log_once(name, f"watching {name} again"),
             )
-            threading.Thread(target=follow.run, name=f"follow {name}", daemon=True).start()
-            follows.append(follow)
-        return follows
+            threading.Thread(target=watch.run, name=f"follow {name}", daemon=True).start()
+            watches.append(watch)
+        return watches
 
-    def _on_config_map(self, found: dict[str, Any] | None) -> None:
-        data: dict[str, str] = (found or {}).get("data") or {}
+    def _on_config_map(self, resource: dict[str, Any] | None) -> None:
+        data: dict[str, str] = (resource or {}).get("data") or {}
         if LIVE in data:  # Ignore a ConfigMap that was deleted or emptied.
-            self._declared = data
+            self._config_map = data
             self._changed.set()
 
-    def _on_secret(self, found: dict[str, Any] | None) -> None:
-        text = ((found or {}).get("data") or {}).get(self._key) or ""
+    def _on_secret(self, resource: dict[str, Any] | None) -> None:
+        text = ((resource or {}).get("data") or {}).get(self._key) or ""
         try:
             password = base64.b64decode(text, validate=True)
         except binascii.Error:
@@ -188,26 +188,28 @@ class ConfigSync:
             self._password = password
             self._changed.set()
         else:
-            self._log_once("password", f"the Secret {self._secret} has no {self._key}; the password stays", bad=True)
+            self._log_once(
+                "password", f"keeping the current password: Secret {self._secret} has no key {self._key}", warning=True
+            )
 
     # --- Directives and certificates -----------------------------------------------------------------------------
 
-    def _step(self) -> None:
+    def _sync(self) -> None:
         now = time.monotonic()
         check_due = now - self._checked_at >= self._check_s
-        facts = self._runtime.server.state.facts
-        run_id, in_touch = facts.get("run_id", ""), replicas_in_touch(facts)
+        info = self._runtime.server.state.facts
+        run_id, in_touch = info.get("run_id", ""), replicas_in_touch(info)
         try:
-            self._passwords()
-            started = run_id != self._run
-            spec_changed = self._declared is not None and self._declared != self._tried
-            refused = bool(self._last_logged.get(LIVE)) and now - self._tried_at >= AGAIN_S
-            retry = self._declared == self._tried and (refused or 0 < self._awaited <= in_touch)
+            self._rotate_password()
+            started = run_id != self._run_id
+            spec_changed = self._config_map is not None and self._config_map != self._tried
+            refused = bool(self._last_logged.get(LIVE)) and now - self._tried_at >= RETRY_S
+            retry = self._config_map == self._tried and (refused or 0 < self._awaited_replicas <= in_touch)
             if spec_changed or retry or check_due or started:
                 with self._link() as link:
                     if started:
                         self._revert_drift(link, started=True)
-                        self._run = run_id
+                        self._run_id = run_id
                     if spec_changed or retry:
                         self._tried_at = now
                         self._apply_directives(link, in_touch)
@@ -220,53 +222,54 @@ class ConfigSync:
                         self._reload_certificates(link)
         except (OSError, MalformedReply) as error:
             # The server has exited or is busy. The monitor reports which, and the next pass retries.
-            self._log_once("server", f"the server could not be asked: {error}", bad=True)
+            self._log_once("server", f"cannot query the server: {error}", warning=True)
         except render.NotRendered as error:
             # The server has the change, but its file does not. The next pass writes the file again.
-            self._log_once("file", f"the server's file could not be written: {error}", bad=True)
+            self._log_once("file", f"cannot write the server's configuration files: {error}", warning=True)
         else:
-            for about in ("server", "file"):
-                self._last_logged.pop(about, None)
+            for topic in ("server", "file"):
+                self._last_logged.pop(topic, None)
 
     def _link(self) -> Link:
-        return connected(*self._environment.own_server, self._applied.passwords.accepted, ANSWER_S)
+        return connected(*self._environment.own_server, self._applied.passwords.accepted, REPLY_TIMEOUT_S)
 
     def _apply_directives(self, link: Link, in_touch: float) -> None:
         """Apply all directives of the ConfigMap that this Pod supports, or none if the server rejects one."""
-        declared = self._declared or {}
+        data = self._config_map or {}
         desired = wanted(
-            declared[LIVE],
+            data[LIVE],
             self._applied.live,
-            _parse_string_map(declared.get(DEFAULTS, "")),
+            _parse_string_map(data.get(DEFAULTS, "")),
             memory_limit=self._memory_limit,
-            declared_limit=int(declared.get(MEMORY) or 0),
-            too_new=newer_than(version_of(link), _parse_string_map(declared.get(NEWER, ""))),
+            declared_limit=int(data.get(MEMORY) or 0),
+            too_new=newer_than(version_of(link), _parse_string_map(data.get(NEWER, ""))),
             in_touch=in_touch,
         )
         try:
             changed = tell(link, desired.settings)
         except Refused as error:
-            self._tried, self._awaited = declared, 0
-            self._report(LIVE, f"{self._environment.member}: the server refuses the declared settings: {error}")
+            self._tried, self._awaited_replicas = data, 0
+            self._report(LIVE, f"{self._environment.member}: the server rejected the settings in the spec: {error}")
             return
         self._note_writable(changed)
         self._applied.write_live(desired.text)
         render.write(self._environment)
-        self._tried, self._awaited = declared, desired.awaited
+        self._tried, self._awaited_replicas = data, desired.awaited
         self._last_logged.pop(LIVE, None)
         if changed:
-            self._runtime.log.info(PART, "applied: " + ", ".join(f"{n} {v!r}" for n, v in changed.items()))
+            self._runtime.log.info(SOURCE, "applied: " + ", ".join(f"{n} {v!r}" for n, v in changed.items()))
         else:
-            self._log_once("at first", "the server has the declared settings")
+            self._log_once("up to date", "the server's settings are up to date")
         self._log_postponed(desired)
 
-    def _log_postponed(self, what: Wanted) -> None:
-        for name, why in what.postponed.items():
-            self._log_once(name, f"{name}: {why}")
-        if what.forgotten:
-            names = ", ".join(what.forgotten)
+    def _log_postponed(self, desired: Wanted) -> None:
+        for name, reason in desired.postponed.items():
+            self._log_once(name, f"postponed {name}: {reason}")
+        if desired.forgotten:
+            names = ", ".join(desired.forgotten)
             self._log_once(
-                "default", f"{names}: the default of this version isn't known; it holds from the next start on"
+                "default",
+                f"postponed the reset of {names} until the next start: the default of this version is unknown",
             )
 
     def _revert_drift(self, link: Link, *, started: bool = False) -> None:
@@ -283,14 +286,14 @@ class ConfigSync:
                 self._note_writable(changed)
                 names = ", ".join(f"{name} {value!r}" for name, value in changed.items())
                 if changed and started:
-                    self._runtime.log.info(PART, f"after its start: {names}")
+                    self._runtime.log.info(SOURCE, f"applied after the server started: {names}")
                 elif changed:
-                    self._runtime.log.warning(PART, f"set back what was changed by hand: {names}")
+                    self._runtime.log.warning(SOURCE, f"reverted a manual change: {names}")
             else:
                 self._drifted = bool(differing(applied, found_in(link, applied)))
         except Refused as error:
             self._drifted = False
-            self._log_once("drift", f"the server refuses what it had: {error}", bad=True)
+            self._log_once("drift", f"cannot revert a manual change: {error}", warning=True)
 
     def _note_writable(self, changed: Collection[str]) -> None:
         """Schedule a full sync if `replica-read-only` was changed. Cluster replicas redirect writes regardless."""
@@ -300,26 +303,28 @@ class ConfigSync:
         """Discard the writes that the replica may have accepted while it was writable."""
         if self._needs_full_sync and copy_anew(link):
             self._needs_full_sync = False
-            self._runtime.log.warning(PART, "it was writable: where it is a replica, it copies everything anew")
+            self._runtime.log.warning(
+                SOURCE, "replica-read-only was changed: a replica does a full sync to discard local writes"
+            )
 
     def _reload_certificates(self, link: Link) -> None:
         try:
             if self._certificates.look(link):
                 self._last_logged.pop("certificates", None)
-                self._runtime.log.info(PART, "loaded certificates that have changed")
+                self._runtime.log.info(SOURCE, "reloaded the changed TLS certificates")
         except Refused as error:
-            text = f"{self._environment.member}: the server refuses changed certificates: {error}"
+            text = f"{self._environment.member}: the server rejected the changed TLS certificates: {error}"
             self._report("certificates", text)
 
     # --- Passwords -----------------------------------------------------------------------------------------------
 
-    def _passwords(self) -> None:
+    def _rotate_password(self) -> None:
         if self._rotation is None:
             self._rotation = Rotation(
                 self._applied.passwords,
                 tell=self._apply_passwords,
-                missing=self._missing,
-                note=lambda line: self._runtime.log.info(PART, line),
+                missing=self._members_without,
+                note=lambda line: self._runtime.log.info(SOURCE, line),
                 pace=self._pace,
             )
         if self._password is not None:
@@ -338,14 +343,14 @@ class ConfigSync:
             refused = next((reply for reply in replies if isinstance(reply, ErrorReply)), None)
             if refused is None:
                 try:
-                    connected(*self._environment.own_server, (passwords.current,), ANSWER_S).close()
+                    connected(*self._environment.own_server, (passwords.current,), REPLY_TIMEOUT_S).close()
                 except PermissionError as error:
                     refused = ErrorReply(str(error))
             if refused is None:
                 return True
             self._write_passwords(before)
             link.ask(("ACL", "LOAD"), ("CONFIG", "SET", "primaryauth", self._applied.signs_in_with))
-        self._log_once("password", f"the server refuses the changed password: {refused.text}", bad=True)
+        self._log_once("password", f"the server rejected the new password: {refused.text}", warning=True)
         return False
 
     def _restore_primary_auth(self, link: Link) -> None:
@@ -357,13 +362,13 @@ class ConfigSync:
             reply = link.ask(("CONFIG", "GET", name))[0]
             if isinstance(reply, list) and value not in reply:
                 link.ask(("CONFIG", "SET", name, value))
-                self._runtime.log.warning(PART, f"set back what was changed by hand: {name}")
+                self._runtime.log.warning(SOURCE, f"reverted a manual change: {name}")
 
     def _write_passwords(self, passwords: Passwords) -> None:
         self._applied.write_passwords(passwords)
         render.write(self._environment)
 
-    def _missing(self, password: bytes) -> Collection[str]:
+    def _members_without(self, password: bytes) -> Collection[str]:
         """Return the members that do not accept the password. A success is cached per member and address."""
         if self._confirmed[0] != password:
             self._confirmed = (password, set())
@@ -374,7 +379,7 @@ class ConfigSync:
         def is_settled(member: Member, address: str) -> bool:
             try:
                 target, handshake = (address, self._environment.client_port), secure(self._environment)
-                connected(*target, (password,), CONFIRM_S, secure=handshake).close()
+                connected(*target, (password,), CONFIRM_TIMEOUT_S, secure=handshake).close()
             except (OSError, MalformedReply):
                 return self._is_removed(member)
             return True
@@ -394,7 +399,7 @@ class ConfigSync:
         env = self._environment
         path = path_of("v1", "pods", env.namespace, pod_name(env.instance, member))
         try:
-            return self._api is not None and self._api.hasty(CONFIRM_S).find(path) is None
+            return self._api is not None and self._api.hasty(CONFIRM_TIMEOUT_S).find(path) is None
         except ApiForbidden as error:  # The agent's Role names only the Pods in the spec.
             return error.status == HTTPStatus.FORBIDDEN
         except KubeError:
@@ -402,17 +407,17 @@ class ConfigSync:
 
     # --- Logs and Events -----------------------------------------------------------------------------------------
 
-    def _log_once(self, about: str, line: str, *, bad: bool = False) -> None:
-        """Log a line, unless it repeats the last line for the topic `about`."""
-        if self._last_logged.get(about) != line:
-            self._last_logged[about] = line
-            (self._runtime.log.warning if bad else self._runtime.log.info)(PART, line)
+    def _log_once(self, topic: str, line: str, *, warning: bool = False) -> None:
+        """Log a line, unless it repeats the last line for `topic`."""
+        if self._last_logged.get(topic) != line:
+            self._last_logged[topic] = line
+            (self._runtime.log.warning if warning else self._runtime.log.info)(SOURCE, line)
 
-    def _report(self, about: str, line: str) -> None:
+    def _report(self, topic: str, line: str) -> None:
         """Log a warning and record it as a Pod Event for `pulumi up`. It may quote values, which are not secret."""
-        if self._last_logged.get(about) == line:
+        if self._last_logged.get(topic) == line:
             return
-        self._log_once(about, line, bad=True)
+        self._log_once(topic, line, warning=True)
         api = self._api
         if api is None:
             return
@@ -421,7 +426,7 @@ class ConfigSync:
             pod = {"apiVersion": "v1", "kind": "Pod", **api.get(path)}
             record(api, pod, kind=WARNING, reason=REFUSED_REASON, message=line, create_only=True)
         except KubeError as error:
-            self._log_once("event", f"the event could not be written: {error}", bad=True)
+            self._log_once("event", f"cannot record the Event: {error.problem}", warning=True)
 
 
 def _parse_string_map(text: str) -> dict[str, str]:

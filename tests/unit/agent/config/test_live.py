@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from valkeyctl.agent.config.live import LEAST_REPLICAS, newer_than, read_directives, replicas_in_touch, wanted
+from valkeyctl.agent.config.live import MIN_REPLICAS, newer_than, read_directives, replicas_in_touch, wanted
 from valkeyctl.dataplane.info import differing, directive, same_value
 
 DEFAULTS = {"hz": "10", "maxmemory": "0", "save": "3600 1 300 100 60 10000"}
@@ -89,11 +89,11 @@ def test_what_only_a_newer_server_can_have_waits_for_it_and_all_else_is_taken(
 def test_a_primary_gets_a_higher_number_of_replicas_to_write_when_it_has_them(
     before: str | None, asked: str, in_touch: float, has: str | None
 ) -> None:
-    kept = "" if before is None else f'{LEAST_REPLICAS} "{before}"\n'
-    what = wanted(f'{LEAST_REPLICAS} "{asked}"\nhz "20"\n', kept, DEFAULTS, in_touch=in_touch)
-    assert what.settings == read_directives(what.text) == {"hz": "20", **({} if has is None else {LEAST_REPLICAS: has})}
+    kept = "" if before is None else f'{MIN_REPLICAS} "{before}"\n'
+    what = wanted(f'{MIN_REPLICAS} "{asked}"\nhz "20"\n', kept, DEFAULTS, in_touch=in_touch)
+    assert what.settings == read_directives(what.text) == {"hz": "20", **({} if has is None else {MIN_REPLICAS: has})}
     assert what.awaited == (0 if has == asked else int(asked))
-    assert set(what.postponed) == (set[str]() if has == asked else {LEAST_REPLICAS})
+    assert set(what.postponed) == (set[str]() if has == asked else {MIN_REPLICAS})
 
 
 @pytest.mark.parametrize(

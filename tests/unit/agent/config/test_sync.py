@@ -30,4 +30,4 @@ def test_a_rotation_does_not_wait_for_removed_members(
     api.hasty.return_value.find.side_effect = [pod]
     part = sync.ConfigSync(runtime, variables={})
     part._api = api
-    assert list(part._missing(b"new")) == ([str(OTHER)] if awaited else [])
+    assert list(part._members_without(b"new")) == ([str(OTHER)] if awaited else [])
