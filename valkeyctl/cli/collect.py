@@ -9,8 +9,16 @@ from dataclasses import dataclass, replace
 from http import HTTPStatus
 from itertools import repeat
 
-from valkeyctl.cli.members import MemberOverview, SentinelOverview, certificate_conditions, memory_conditions
-from valkeyctl.cli.replication import facts_of_sentinels, look_with_a_kubeconfig, sentinels_of, servers_of
+from valkeyctl.cli.members import (
+    MemberOverview,
+    SentinelOverview,
+    certificate_conditions,
+    cluster_rows,
+    memory_conditions,
+    replication_rows,
+    sentinel_rows,
+)
+from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.cluster.conditions import Report, report
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.plan import plan
@@ -20,12 +28,13 @@ from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Member, Spec, so
 from valkeyctl.dataplane.plan import PlanLine, lines_of
 from valkeyctl.dataplane.pool import PATIENT_TIMEOUT_S
 from valkeyctl.dataplane.replication.conditions import DatasetReport
+from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.dataplane.slots import Layout, planned_layout
-from valkeyctl.dataplane.view import Condition, NodeView, Phase, Role, Status, View
+from valkeyctl.dataplane.view import Condition, Phase, Status
 from valkeyctl.kube.client import Api, Object, path_of
-from valkeyctl.kube.desired_state import DesiredState, read_desired_state
-from valkeyctl.kube.discovery import Directory, running_pods
+from valkeyctl.kube.desired_state import DesiredState, Members, read_desired_state
+from valkeyctl.kube.discovery import Directory, SentinelDirectory, running_pods
 from valkeyctl.kube.errors import ApiForbidden, DesiredStateError, KubeError
 from valkeyctl.kube.labels import (
     CLUSTER,
@@ -47,15 +56,102 @@ from valkeyctl.kube.pod_diagnosis import (
     pod_conditions,
     remarks,
     trouble,
-    why_silent,
 )
 from valkeyctl.kube.pods import PodFacts, on_lost_nodes, pod_facts, read_nodes, with_orphans, zones_of
 from valkeyctl.kube.portforward import dialer_for
+from valkeyctl.kube.replication import ReplicationObservation, look_at, side_of, watch_in_status
 from valkeyctl.kube.secrets import mounted_password, read_credentials
-from valkeyctl.kube.status import InstanceStatus, parse_status
+from valkeyctl.kube.status import InstanceStatus, parse_status, recorded_primary
 
 _MAX_PARALLEL = 4
-NOT_DECLARED = "not declared any more: the next `pulumi up` deletes it"
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The discovery of instances.
+
+
+@dataclass(frozen=True)
+class FoundInstance:
+    """An instance that was discovered through its status ConfigMap, its StatefulSets, or both."""
+
+    namespace: str
+    instance: str
+    status: InstanceStatus | None
+    desired: DesiredState
+    architecture: str = CLUSTER
+    owner: str = ""
+
+    def belongs_to(self, stack: str) -> bool:
+        """Return whether the instance belongs to `stack`, given as `[[<organization>/]<project>/]<stack>`."""
+        parts = self.owner.split("/")[:-1]
+        wanted = stack.split("/")
+        return parts[-len(wanted) :] == wanted
+
+
+def find_instances(api: Api, namespace: str | None, instance: str | None) -> list[FoundInstance]:
+    """Find the instances in a namespace, optionally by name. Raises KubeError if a request fails.
+
+    If `namespace` is None, search all namespaces, or the context's default namespace if RBAC forbids that.
+    """
+    try:
+        return _find(api, namespace, instance)
+    except ApiForbidden as error:
+        if namespace is not None or error.status != HTTPStatus.FORBIDDEN:
+            raise
+    try:
+        return _find(api, api.target.default_namespace, instance)
+    except ApiForbidden as error:
+        error.remedy = "Pass `--namespace` with a namespace that you can read."
+        raise
+
+
+def _find(api: Api, namespace: str | None, instance: str | None) -> list[FoundInstance]:
+    selector = f"{NAME_LABEL}=valkey,{INSTANCE_LABEL}" + (f"={instance}" if instance else "")
+    config_maps = api.items(path_of("v1", "configmaps", namespace), {"labelSelector": selector})
+    statefulsets = api.items(
+        path_of("apps/v1", "statefulsets", namespace), {"labelSelector": f"{selector},{SHARD_LABEL}"}
+    )
+    statuses = {_key(item): parse_status(item) for item in config_maps if _is_status(item)}
+    # A StatefulSet's metadata takes precedence. The status ConfigMap covers an instance without StatefulSets.
+    metadata = {_key(item): item["metadata"] for item in (*filter(_is_status, config_maps), *statefulsets)}
+    shards: dict[tuple[str, str], list[Object]] = {}
+    for item in statefulsets:
+        shards.setdefault(_key(item), []).append(item)
+    return [
+        FoundInstance(
+            *key,
+            statuses.get(key),
+            _desired_state(statuses.get(key), shards.get(key, [])),
+            architecture=str(
+                metadata[key]["labels"].get(COMPONENT_LABEL) or _desired_state(statuses.get(key)).architecture
+            ),
+            owner=str((metadata[key].get("annotations") or {}).get(OWNER_ANNOTATION) or ""),
+        )
+        for key in sorted({*statuses, *shards})
+    ]
+
+
+def _key(item: Object) -> tuple[str, str]:
+    return str(item["metadata"]["namespace"]), str(item["metadata"]["labels"][INSTANCE_LABEL])
+
+
+def _is_status(item: Object) -> bool:
+    return bool(item["metadata"]["name"] == status_name(_key(item)[1]))
+
+
+def _desired_state(status: InstanceStatus | None, workloads: Sequence[Object] = ()) -> DesiredState:
+    # Prefer the mounted Secret. Agents can write the status, so a compromised one could have any Secret sent to it.
+    mounted = mounted_password(workloads)
+    if status is not None and status.declared is not None:
+        return replace(status.declared, credentials=mounted) if mounted else status.declared
+    replicas = max((int((w.get("spec") or {}).get("replicas") or 1) for w in workloads), default=1) - 1
+    return DesiredState(
+        shards=min(max(len(workloads), 1), MAX_SHARDS), replicas=min(replicas, MAX_REPLICAS), credentials=mounted
+    )
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The overview of an instance.
 
 
 @dataclass(frozen=True)
@@ -94,242 +190,7 @@ class Overview:
     failure_by_agent: bool = False
 
 
-@dataclass(frozen=True)
-class Found:
-    """An instance that was discovered through its status ConfigMap, its StatefulSets, or both."""
-
-    namespace: str
-    instance: str
-    status: InstanceStatus | None
-    declared: DesiredState
-    architecture: str = CLUSTER
-    owner: str = ""
-
-    def is_of(self, stack: str) -> bool:
-        """Return whether the instance belongs to `stack`, given as `[[<organization>/]<project>/]<stack>`."""
-        parts = self.owner.split("/")[:-1]
-        wanted = stack.split("/")
-        return parts[-len(wanted) :] == wanted
-
-
-def find_instances(api: Api, namespace: str | None, instance: str | None) -> list[Found]:
-    """Find the instances in a namespace, optionally by name. Raises KubeError if a request fails.
-
-    If `namespace` is None, search all namespaces, or the context's default namespace if RBAC forbids that.
-    """
-    try:
-        return _find(api, namespace, instance)
-    except ApiForbidden as error:
-        if namespace is not None or error.status != HTTPStatus.FORBIDDEN:
-            raise
-    try:
-        return _find(api, api.target.default_namespace, instance)
-    except ApiForbidden as error:
-        error.remedy = "Name a namespace that you may read: `--namespace …`."
-        raise
-
-
-def overview(api: Api, found: Found, transport: str) -> Overview:
-    """Observe one instance. A failure to reach it is reported in `Overview.problem` instead of being raised."""
-    collectors = {CLUSTER: _cluster, REPLICA: _replication_group, FAILOVER: _replication_group}
-    result = (
-        collectors[found.architecture](api, found, transport)
-        if found.architecture in collectors
-        else _from_status_only(api, found)
-    )
-    secret = (found.declared.credentials or {}).get("tls")
-    conditions = (*result.conditions, *certificate_conditions(api, found.namespace, secret))
-    by_agent = found.status is not None and found.status.failure_details.by_agent
-    return replace(
-        result, conditions=conditions, architecture=found.architecture, owner=found.owner, failure_by_agent=by_agent
-    )
-
-
-def _from_status_only(api: Api, found: Found) -> Overview:
-    """Build the overview of an instance with an unknown architecture from its status ConfigMap alone."""
-    status = found.status
-    return Overview(
-        found.namespace,
-        found.instance,
-        status.phase if status and status.phase else "Unknown",
-        status.conditions if status else (),
-        failure=status.failure if status else "",
-        failure_of=status.failure_of if status else "",
-        busy=_lease_holder(api, found),
-        problem=f"this valkeyctl can't look at the architecture {found.architecture}; use the version that made it",
-        server_version=status.server_version if status else "",
-        observed_at=status.observed_at if status else "",
-    )
-
-
-def _cluster(api: Api, found: Found, transport: str) -> Overview:
-    declared, status = found.declared, found.status
-    directory = Directory(api, found.namespace, found.instance, declared.port)
-    busy = _lease_holder(api, found)
-    if declared.paused:
-        return _paused(found, directory, busy)
-    facts: Sequence[PodFacts] = ()
-    try:
-        desired = _desired_spec(api, found)
-        spec = Spec(
-            found.instance,
-            declared.shards,
-            declared.replicas,
-            _layout(declared),
-            explicit=desired is not None and desired.explicit,
-            formed=bool(status and status.formed),
-            persistent=declared.persistent,
-            leaving=directory.beyond(declared.shards),
-            takeover_after_s=None if desired is None else desired.takeover_after_s,
-        )
-        facts = with_orphans(api, found.namespace, found.instance, pod_facts(directory, spec.everybody))
-        credentials = read_credentials(
-            api, found.namespace, declared.credentials, "status ConfigMap", instance=found.instance
-        )
-        dialer = dialer_for(transport, api, found.namespace, credentials)
-        view = observe(spec, directory(), dialer, timeout_s=PATIENT_TIMEOUT_S)
-    except ValkeyctlError as error:
-        return _unreachable(found, busy, error, facts)
-    nodes = _nodes(api, facts)
-    facts = on_lost_nodes(facts, nodes)
-    members = _members(spec, view, facts, zones_of(nodes))
-    # Plan as `pulumi up` does, which may replace outdated Pods before it migrates slots.
-    outdated = any(fact.outdated for fact in facts if fact.member in spec.members)
-    todo = lines_of(plan(upgraded_first(spec, view, outdated=outdated), view))
-    return _answer(found, busy, report(spec, view), facts, outcomes=view.outcomes, members=members, todo=todo)
-
-
-def _replication_group(api: Api, found: Found, transport: str) -> Overview:
-    declared, status = found.declared, found.status
-    directory = Directory(api, found.namespace, found.instance, declared.port)
-    busy = _lease_holder(api, found)
-    if declared.paused:
-        return _paused(found, directory, busy)
-    facts: Sequence[PodFacts] = ()
-    try:
-        facts = pod_facts(directory, [Member(0, ordinal) for ordinal in range(1 + declared.replicas)])
-        observation = look_with_a_kubeconfig(directory, declared, status, transport)
-        facts = with_orphans(
-            api,
-            found.namespace,
-            found.instance,
-            [*pod_facts(directory, observation.spec.members), *facts_of_sentinels(observation)],
-        )
-    except ValkeyctlError as error:
-        return _unreachable(found, busy, error, facts)
-    nodes = _nodes(api, facts)
-    facts = on_lost_nodes(facts, nodes)
-    members, sentinels = (
-        servers_of(observation, facts, zones_of(nodes)),
-        sentinels_of(observation, facts, zones_of(nodes)),
-    )
-    todo = (*lines_of(observation.plan), *lines_of(observation.plan_of_sentinels))
-    outcomes = {**observation.view.outcomes, **(observation.watchers.outcomes if observation.watchers else {})}
-    overview = _answer(found, busy, observation.report, facts, outcomes=outcomes, members=members, todo=todo)
-    return replace(overview, sentinels=sentinels)
-
-
-def _desired_spec(api: Api, found: Found) -> Spec | None:
-    """Read the desired-state ConfigMap's spec, which has more detail than the status. None if missing or unreadable."""
-    try:
-        desired = read_desired_state(api, found.namespace, found.instance)
-    except DesiredStateError:
-        return None
-    return None if desired is None or desired.cluster is None else desired.spec
-
-
-def _unreachable(found: Found, busy: str, error: ValkeyctlError, facts: Sequence[PodFacts] = ()) -> Overview:
-    """Build the overview of an unreachable instance from its Pod facts and its last recorded conditions."""
-    status = found.status
-    return Overview(
-        found.namespace,
-        found.instance,
-        "Unreachable",
-        status.conditions if status else (),
-        [MemberOverview(fact.pod, "not asked", node=fact.node, problem="; ".join(remarks(fact))) for fact in facts],
-        advice(facts),
-        failure=status.failure if status else "",
-        failure_of=status.failure_of if status else "",
-        busy=busy,
-        problem=str(error),
-        observed_at=status.observed_at if status else "",
-    )
-
-
-def _answer(
-    found: Found,
-    busy: str,
-    told: Report | DatasetReport,
-    facts: Sequence[PodFacts],
-    *,
-    outcomes: Mapping[Member, object],
-    members: Sequence[MemberOverview],
-    todo: Sequence[PlanLine],
-) -> Overview:
-    """Build the overview of an instance whose servers were queried.
-
-    `outcomes` is the result for each member. `todo` is the plan, which is empty in the desired state.
-    """
-    status, hints, rollout = found.status, advice(facts), pending_roll(facts)
-    # Check the phase too, because wrong EndpointSlices or a full disk do not show in the plans.
-    failure = _failure(status, facts) if status and (todo or rollout or told.phase is not Phase.READY) else ""
-    return Overview(
-        found.namespace,
-        found.instance,
-        str(told.phase),
-        (*told.conditions, *memory_conditions(outcomes.values()), *pod_conditions(facts)),
-        members,
-        (*hints, *logs_to_read(facts, outcomes)),
-        # If the user has to fix a Pod, omit the steps that wait for a missing Pod.
-        (
-            *(line for line in todo if not (hints and line.wait_reason is WaitReason.POD_MISSING)),
-            *map(PlanLine, rollout),
-        ),
-        failure,
-        status.failure_of if status and failure else "",
-        busy,
-        server_version=told.server_version,
-    )
-
-
-def _failure(status: InstanceStatus, facts: Sequence[PodFacts]) -> str:
-    """Return the message of the last failure, without its Pod problems if the conditions show the same ones now."""
-    details = status.failure_details
-    # A failure lists the Pods of servers only.
-    current = tuple(trouble([fact for fact in facts if not isinstance(fact.member, Sentinel)]))
-    return details.summary if current and current == details.pod_problems else status.failure
-
-
-def _paused(found: Found, directory: Directory, busy: str) -> Overview:
-    """Build the overview of a paused instance. No server is queried, and no Pod is expected."""
-    status = found.status or InstanceStatus("")
-    try:
-        running, problem = running_pods(directory), ""
-    except ValkeyctlError as error:
-        running, problem = (), str(error)
-    phase = Phase.UNREACHABLE if problem else Phase.DEGRADED if running else Phase.PAUSED
-    return Overview(
-        found.namespace,
-        found.instance,
-        str(phase),
-        status.conditions if problem else (paused_condition(running),),
-        todo=(PlanLine(f"stop {so_many(len(running), 'Pod')}, as `paused` declares"),) if running else (),
-        failure=status.failure if running or problem else "",
-        failure_of=status.failure_of if running or problem else "",
-        busy=busy,
-        problem=problem,
-        server_version=status.server_version,
-        observed_at=status.observed_at if problem else "",
-    )
-
-
-def overviews(api: Api, found: Sequence[Found], transport: str) -> list[Overview]:
-    """Observe several instances in parallel, and return their overviews in the same order."""
-    with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
-        return list(pool.map(overview, repeat(api), found, repeat(transport)))
-
-
-def wrong(conditions: Sequence[Condition]) -> list[Condition]:
+def unhealthy_conditions(conditions: Sequence[Condition]) -> list[Condition]:
     """Return the conditions that are unhealthy or unknown."""
     bad_when_true = {"PodsOutdated"}
     return [
@@ -339,58 +200,107 @@ def wrong(conditions: Sequence[Condition]) -> list[Condition]:
     ]
 
 
-def _find(api: Api, namespace: str | None, instance: str | None) -> list[Found]:
-    selector = f"{NAME_LABEL}=valkey,{INSTANCE_LABEL}" + (f"={instance}" if instance else "")
-    config_maps = api.items(path_of("v1", "configmaps", namespace), {"labelSelector": selector})
-    statefulsets = api.items(
-        path_of("apps/v1", "statefulsets", namespace), {"labelSelector": f"{selector},{SHARD_LABEL}"}
+def overview(api: Api, found: FoundInstance, transport: str) -> Overview:
+    """Observe one instance. A failure to reach it is reported in `Overview.problem` instead of being raised."""
+    recorded = _recorded(api, found)
+    directory = Directory(api, found.namespace, found.instance, found.desired.port)
+    if found.architecture not in _OBSERVERS:
+        problem = f"this version of valkeyctl does not support the architecture {found.architecture}"
+        result = replace(recorded, problem=f"{problem}; use the version that created the instance")
+    elif found.desired.paused:
+        result = _paused(recorded, directory)
+    else:
+        try:
+            observation = _OBSERVERS[found.architecture](directory, found, transport)
+        except ValkeyctlError as error:
+            result = _unreachable(recorded, directory, found, error)
+        else:
+            result = _current(recorded, found.status, observation)
+    secret = (found.desired.credentials or {}).get("tls")
+    return replace(result, conditions=(*result.conditions, *certificate_conditions(api, found.namespace, secret)))
+
+
+def overviews(api: Api, found: Sequence[FoundInstance], transport: str) -> list[Overview]:
+    """Observe several instances in parallel, and return their overviews in the same order."""
+    with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
+        return list(pool.map(overview, repeat(api), found, repeat(transport)))
+
+
+def _recorded(api: Api, found: FoundInstance) -> Overview:
+    """Build the overview from the status ConfigMap and the reconcile Lease, without querying any server."""
+    status = found.status or InstanceStatus("")
+    return Overview(
+        found.namespace,
+        found.instance,
+        status.phase or "Unknown",
+        status.conditions,
+        failure=status.failure,
+        failure_of=status.failure_of,
+        busy=_lease_holder(api, found),
+        server_version=status.server_version,
+        architecture=found.architecture,
+        owner=found.owner,
+        observed_at=status.observed_at,
+        failure_by_agent=status.failure_details.by_agent,
     )
-    statuses = {_key(item): parse_status(item) for item in config_maps if _is_status(item)}
-    # A StatefulSet's metadata takes precedence. The status ConfigMap covers an instance without StatefulSets.
-    metadata = {_key(item): item["metadata"] for item in (*filter(_is_status, config_maps), *statefulsets)}
-    shards: dict[tuple[str, str], list[Object]] = {}
-    for item in statefulsets:
-        shards.setdefault(_key(item), []).append(item)
-    return [
-        Found(
-            *key,
-            statuses.get(key),
-            _declared(statuses.get(key), shards.get(key, [])),
-            architecture=str(metadata[key]["labels"].get(COMPONENT_LABEL) or _declared(statuses.get(key)).architecture),
-            owner=str((metadata[key].get("annotations") or {}).get(OWNER_ANNOTATION) or ""),
-        )
-        for key in sorted({*statuses, *shards})
-    ]
 
 
-def _key(item: Object) -> tuple[str, str]:
-    return str(item["metadata"]["namespace"]), str(item["metadata"]["labels"][INSTANCE_LABEL])
-
-
-def _is_status(item: Object) -> bool:
-    return bool(item["metadata"]["name"] == status_name(_key(item)[1]))
-
-
-def _declared(status: InstanceStatus | None, workloads: Sequence[Object] = ()) -> DesiredState:
-    # Prefer the mounted Secret. Agents can write the status, so a compromised one could have any Secret sent to it.
-    mounted = mounted_password(workloads)
-    if status is not None and status.declared is not None:
-        return replace(status.declared, credentials=mounted) if mounted else status.declared
-    replicas = max((int((w.get("spec") or {}).get("replicas") or 1) for w in workloads), default=1) - 1
-    return DesiredState(
-        shards=min(max(len(workloads), 1), MAX_SHARDS), replicas=min(replicas, MAX_REPLICAS), credentials=mounted
+def _current(recorded: Overview, status: InstanceStatus | None, observation: _Observation) -> Overview:
+    """Build the overview of an instance whose servers were queried."""
+    pods, todo, phase = observation.pods, observation.todo, observation.report.phase
+    hints, rollout = advice(pods), pending_roll(pods)
+    # Check the phase too, because wrong EndpointSlices or a full disk do not show in the plans.
+    failure = _failure(status, pods) if status and (todo or rollout or phase is not Phase.READY) else ""
+    # If the user has to fix a Pod, omit the steps that wait for a missing Pod.
+    steps = (line for line in todo if not (hints and line.wait_reason is WaitReason.POD_MISSING))
+    memory = memory_conditions(observation.outcomes.values())
+    return replace(
+        recorded,
+        phase=str(phase),
+        conditions=(*observation.report.conditions, *memory, *pod_conditions(pods)),
+        members=observation.members,
+        sentinels=observation.sentinels,
+        advice=(*hints, *logs_to_read(pods, observation.outcomes)),
+        todo=(*steps, *map(PlanLine, rollout)),
+        failure=failure,
+        failure_of=recorded.failure_of if failure else "",
+        server_version=observation.report.server_version,
+        observed_at="",
     )
 
 
-def _layout(declared: DesiredState) -> Layout:
-    with suppress(InvalidSlots, ValueError):
-        layout = declared.layout
-        if len(layout) == declared.shards:
-            return layout
-    return planned_layout(declared.shards)
+def _unreachable(recorded: Overview, directory: Directory, found: FoundInstance, error: ValkeyctlError) -> Overview:
+    """Build the overview of an instance whose servers cannot be queried, from its Pods if those can be read."""
+    pods: Sequence[PodFacts] = ()
+    with suppress(ValkeyctlError):
+        pods = pod_facts(directory, (*found.desired.members, *directory.beyond(found.desired.shards)))
+        pods = with_orphans(directory.api, found.namespace, found.instance, pods)
+    members = [MemberOverview(pod.pod, "unknown", node=pod.node, problem="; ".join(remarks(pod))) for pod in pods]
+    return replace(recorded, phase=str(Phase.UNREACHABLE), members=members, advice=advice(pods), problem=str(error))
 
 
-def _lease_holder(api: Api, found: Found) -> str:
+def _paused(recorded: Overview, directory: Directory) -> Overview:
+    """Build the overview of a paused instance. No server is queried, and no Pod is expected."""
+    try:
+        running = running_pods(directory)
+    except ValkeyctlError as error:
+        return replace(recorded, phase=str(Phase.UNREACHABLE), problem=str(error))
+    current = replace(recorded, conditions=(paused_condition(running),), observed_at="")
+    if not running:
+        return replace(current, phase=str(Phase.PAUSED), failure="", failure_of="")
+    stop = PlanLine(f"stop {so_many(len(running), 'Pod')}, because `paused` is set")
+    return replace(current, phase=str(Phase.DEGRADED), todo=(stop,))
+
+
+def _failure(status: InstanceStatus, pods: Sequence[PodFacts]) -> str:
+    """Return the message of the last failure, without its Pod problems if the conditions show the same ones now."""
+    details = status.failure_details
+    # A failure lists the Pods of servers only.
+    current = tuple(trouble([pod for pod in pods if not isinstance(pod.member, Sentinel)]))
+    return details.summary if current and current == details.pod_problems else status.failure
+
+
+def _lease_holder(api: Api, found: FoundInstance) -> str:
     path = path_of("coordination.k8s.io/v1", "leases", found.namespace, found.instance)
     with suppress(KubeError):
         lease = api.find(path)
@@ -398,43 +308,114 @@ def _lease_holder(api: Api, found: Found) -> str:
     return ""
 
 
-def _nodes(api: Api, facts: Sequence[PodFacts]) -> Sequence[Object]:
-    """Read the Kubernetes nodes that run the instance's Pods. Returns [] if they cannot be read."""
-    with suppress(KubeError):
-        return read_nodes(api, (fact.node for fact in facts if fact.node))
-    return []
+# ----------------------------------------------------------------------------------------------------------------------
+# The observation of each topology.
 
 
-def _members(spec: Spec, view: View, facts: Sequence[PodFacts], zones: Mapping[str, str]) -> tuple[MemberOverview, ...]:
-    by_member = {fact.member: fact for fact in facts}
-    offsets = {node.node_id: node.offset for node in view.nodes.values()}
-    declared = [_member(member, view, by_member[member], zones, offsets) for member in spec.members]
-    undeclared = [_member(member, view, by_member[member], zones, offsets) for member in spec.leaving]
-    leaving = [replace(row, problem="; ".join(filter(None, (NOT_DECLARED, row.problem)))) for row in undeclared]
-    return (*declared, *leaving)
+@dataclass(frozen=True)
+class _Observation:
+    """The result of querying an instance. `outcomes` has each server's reply or error; `todo` is the plan."""
+
+    report: Report | DatasetReport
+    pods: Sequence[PodFacts]
+    outcomes: Mapping[Member, object]
+    todo: Sequence[PlanLine]
+    members: Sequence[MemberOverview] = ()
+    sentinels: Sequence[SentinelOverview] = ()
 
 
-def _member(
-    member: Member, view: View, fact: PodFacts, zones: Mapping[str, str], offsets: Mapping[str, int]
-) -> MemberOverview:
-    outcome = view.outcomes.get(member)
-    zone = zones.get(fact.node, "")
-    if not isinstance(outcome, NodeView):
-        role = "absent" if fact.phase == "Absent" else "unreachable"
-        return MemberOverview(fact.pod, role, node=fact.node, zone=zone, problem=why_silent(fact, outcome))
-    replica = outcome.role is Role.REPLICA
-    primary_offset = offsets.get(outcome.primary_id) if replica else None
-    problems = remarks(fact)
-    if replica and outcome.link is not None and not outcome.link.up:
-        problems.append("copies everything" if outcome.link.syncing else "its link is down")
-    return MemberOverview(
-        fact.pod,
-        str(outcome.role),
-        str(outcome.slots) if outcome.slots else "",
-        None if primary_offset is None else max(primary_offset - outcome.offset, 0),
-        outcome.keys,
-        version=outcome.version,
-        node=fact.node,
-        zone=zone,
-        problem="; ".join(problems),
+def _observe_cluster(directory: Directory, found: FoundInstance, transport: str) -> _Observation:
+    desired, detailed = found.desired, _desired_spec(directory.api, found)
+    spec = Spec(
+        found.instance,
+        desired.shards,
+        desired.replicas,
+        _layout(desired),
+        explicit=detailed is not None and detailed.explicit,
+        formed=bool(found.status and found.status.formed),
+        persistent=desired.persistent,
+        leaving=directory.beyond(desired.shards),
+        takeover_after_s=None if detailed is None else detailed.takeover_after_s,
     )
+    dialer = dialer_for(transport, directory.api, found.namespace, _credentials(directory.api, found))
+    view = observe(spec, directory(), dialer, timeout_s=PATIENT_TIMEOUT_S)
+    pods, zones = _with_nodes(directory, pod_facts(directory, spec.everybody))
+    # Plan as `pulumi up` does, which may replace outdated Pods before it migrates slots.
+    outdated = any(pod.outdated for pod in pods if pod.member in spec.members)
+    todo = lines_of(plan(upgraded_first(spec, view, outdated=outdated), view))
+    return _Observation(report(spec, view), pods, view.outcomes, todo, cluster_rows(spec, view, pods, zones))
+
+
+def _observe_replication_group(directory: Directory, found: FoundInstance, transport: str) -> _Observation:
+    api, namespace, instance = directory.api, found.namespace, found.instance
+    desired, status, credentials = found.desired, found.status, _credentials(api, found)
+    spec = ReplicationSpec(
+        instance,
+        desired.replicas,
+        formed=bool(status and status.formed),
+        persistent=desired.persistent,
+        empty=bool(status and status.empty),
+    )
+    watch = watch_in_status(desired.watch, namespace, instance)
+    members = Members(namespace, instance, desired.replicas, desired.port)
+    observed = look_at(
+        spec,
+        directory,
+        dialer_for(transport, api, namespace, credentials),
+        timeout_s=PATIENT_TIMEOUT_S,
+        side=None if watch is None else side_of(watch, members, api, transport, credentials),
+        by_lease=desired.automatic_failover_s is not None,
+        recorded=recorded_primary(status),
+    )
+    pods, zones = _with_nodes(directory, [*pod_facts(directory, observed.spec.members), *_sentinel_pods(observed)])
+    return _Observation(
+        observed.report,
+        pods,
+        {**observed.view.outcomes, **(observed.watchers.outcomes if observed.watchers else {})},
+        (*lines_of(observed.plan), *lines_of(observed.plan_of_sentinels)),
+        replication_rows(observed, pods, zones),
+        sentinel_rows(observed, pods, zones),
+    )
+
+
+_OBSERVERS = {CLUSTER: _observe_cluster, REPLICA: _observe_replication_group, FAILOVER: _observe_replication_group}
+
+
+def _credentials(api: Api, found: FoundInstance) -> Credentials:
+    reference = found.desired.credentials
+    return read_credentials(api, found.namespace, reference, "status ConfigMap", instance=found.instance)
+
+
+def _with_nodes(directory: Directory, pods: Sequence[PodFacts]) -> tuple[Sequence[PodFacts], Mapping[str, str]]:
+    """Mark the Pods that are orphaned or on a lost Kubernetes node, and return them with the zone of each node."""
+    pods = with_orphans(directory.api, directory.namespace, directory.instance, pods)
+    nodes: Sequence[Object] = []
+    with suppress(KubeError):  # RBAC may not allow reading nodes.
+        nodes = read_nodes(directory.api, (pod.node for pod in pods if pod.node))
+    return on_lost_nodes(pods, nodes), zones_of(nodes)
+
+
+def _sentinel_pods(observed: ReplicationObservation) -> list[PodFacts]:
+    """Read the Pod state of the desired Sentinels. Returns [] if they have no known StatefulSet. Raises KubeError."""
+    if observed.side is None or not isinstance(observed.side.directory, SentinelDirectory):
+        return []
+    pods = pod_facts(observed.side.directory, observed.side.spec.declared)
+    # This instance's `pulumi up` does not replace the Pods of a shared Sentinel set, so do not report them as outdated.
+    return pods if observed.side.watch.own else [replace(pod, outdated=False) for pod in pods]
+
+
+def _desired_spec(api: Api, found: FoundInstance) -> Spec | None:
+    """Read the desired-state ConfigMap's spec, which has more detail than the status. None if missing or unreadable."""
+    try:
+        desired = read_desired_state(api, found.namespace, found.instance)
+    except DesiredStateError:
+        return None
+    return None if desired is None or desired.cluster is None else desired.spec
+
+
+def _layout(desired: DesiredState) -> Layout:
+    with suppress(InvalidSlots, ValueError):
+        layout = desired.layout
+        if len(layout) == desired.shards:
+            return layout
+    return planned_layout(desired.shards)

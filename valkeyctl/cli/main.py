@@ -15,31 +15,34 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from valkeyctl.cli.collect import Found, Overview, find_instances, overviews, wrong
+from valkeyctl.cli.collect import FoundInstance, Overview, find_instances, overviews, unhealthy_conditions
 from valkeyctl.cli.members import MemberOverview, SentinelOverview
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import so_many
-from valkeyctl.dataplane.view import Condition, Phase, Status
+from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.client import Api, connect, path_of
 
 app = typer.Typer(no_args_is_help=True, add_completion=False, pretty_exceptions_enable=False)
 
 _COLORS = {"Ready": "green", "Initializing": "yellow", "Rebalancing": "yellow", "Degraded": "yellow", "Paused": "cyan"}
 _MAX_STEPS_SHOWN = 8
+_PIPED_WIDTH = 160
+_API_RETRY_S = 3.0
+#: Exit codes of `status --exit-code`.
+_READY, _NOT_READY, _UNKNOWN = 0, 1, 2
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 _STACK = re.compile(r"[\w.-]+(/[\w.-]+){0,2}")
 
 
-def _name(value: str | None) -> str | None:
+def _validate_name(value: str | None) -> str | None:
     """Reject an invalid Kubernetes name early. An empty name would otherwise match everything."""
     if value is not None and not _NAME.fullmatch(value):
-        raise typer.BadParameter(f"'{value}' can't be a name: it has lower-case letters, digits and hyphens, 1 to 63.")
+        raise typer.BadParameter(f"'{value}' is not a valid name: use 1 to 63 lowercase letters, digits or hyphens.")
     return value
 
 
-def _stack(value: str | None) -> str | None:
+def _validate_stack(value: str | None) -> str | None:
     if value is not None and not _STACK.fullmatch(value):
-        raise typer.BadParameter(f"'{value}' can't be a stack: write prod, valkey/prod or acme/valkey/prod.")
+        raise typer.BadParameter(f"'{value}' is not a valid stack name: use prod, valkey/prod or acme/valkey/prod.")
     return value
 
 
@@ -52,83 +55,88 @@ def main() -> None:
 def status(
     *,
     namespace: Annotated[
-        str | None, typer.Option("--namespace", "-n", callback=_name, help="Only this namespace.")
+        str | None,
+        typer.Option("--namespace", "-n", callback=_validate_name, help="Show only instances in this namespace."),
     ] = None,
-    instance: Annotated[str | None, typer.Option(callback=_name, help="Only the instance of this name.")] = None,
+    instance: Annotated[
+        str | None, typer.Option(callback=_validate_name, help="Show only the instance with this name.")
+    ] = None,
     stack: Annotated[
-        str | None, typer.Option(callback=_stack, help="Only instances of this stack of Pulumi's.")
+        str | None, typer.Option(callback=_validate_stack, help="Show only instances of this Pulumi stack.")
     ] = None,
-    context: Annotated[str | None, typer.Option(help="Context of the kubeconfig.")] = None,
-    kubeconfig: Annotated[str | None, typer.Option(help="Path of the kubeconfig. Default: as kubectl's.")] = None,
+    context: Annotated[str | None, typer.Option(help="The kubeconfig context. Default: the current context.")] = None,
+    kubeconfig: Annotated[
+        str | None, typer.Option(help="Path to the kubeconfig file. Default: as for kubectl.")
+    ] = None,
     transport: Annotated[
-        Literal["portForward", "direct"], typer.Option(help="How to reach the servers: direct from inside the cluster.")
+        Literal["portForward", "direct"],
+        typer.Option(help="How to connect to the servers. Use direct inside the Kubernetes cluster."),
     ] = "portForward",
-    as_json: Annotated[bool, typer.Option("--json", help="For programs.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print JSON instead of tables.")] = False,
     exit_code: Annotated[
         bool,
-        typer.Option("--exit-code", help="0: all are Ready, or Paused. 1: one isn't. 2: none found, or no look taken."),
+        typer.Option(
+            "--exit-code",
+            help="Exit with 0 if all instances are Ready or Paused, 1 if any is not, "
+            "and 2 if none was found or their state is unknown.",
+        ),
     ] = False,
 ) -> None:
-    """Show each instance's phase, conditions, members, problems and suggested fixes.
+    """Show each instance's phase, members, unhealthy conditions and suggested fixes.
 
     Exits with 1 if instances cannot be listed, and otherwise 0. With `--exit-code`, the code reflects their health.
     """
     try:
         # Retry reads, because an overloaded API server rejects some requests, as it may during an incident.
-        api = connect(kubeconfig, context).patient(PATIENCE_S)
+        api = connect(kubeconfig, context).patient(_API_RETRY_S)
         instances = find_instances(api, namespace, instance)
-        found = [item for item in instances if stack is None or item.is_of(stack)]
+        found = [item for item in instances if stack is None or item.belongs_to(stack)]
         results = overviews(api, found, transport)
     except ValkeyctlError as error:
-        Console(stderr=True, soft_wrap=True).print(Text(f"error: {error}", style="red"))
+        Console(stderr=True, soft_wrap=True).print(Text(f"error: {error.render()}", style="red"))
         raise typer.Exit(_UNKNOWN if exit_code else 1) from None
     if as_json:
         sys.stdout.write(json.dumps([_as_json(item) for item in results], indent=2) + "\n")
     else:
-        _print(results, nothing=_not_found_message(api, instances, namespace, instance, stack))
+        _print(results, if_empty=_not_found_message(api, instances, namespace, instance, stack))
     if exit_code:
-        raise typer.Exit(code_of(results))
+        raise typer.Exit(exit_code_of(results))
 
 
-PATIENCE_S = 3.0
-#: Exit codes of `status --exit-code`.
-_READY, _NOT_READY, _UNKNOWN = 0, 1, 2
-
-
-def code_of(seen: Sequence[Overview]) -> int:
+def exit_code_of(results: Sequence[Overview]) -> int:
     """Return the exit code of `status --exit-code`: 0 if all are Ready or Paused, 1 if not, 2 if unknown."""
-    if not seen:
+    if not results:
         return _UNKNOWN
-    unhealthy = [item for item in seen if item.phase not in (Phase.READY, Phase.PAUSED)]
+    unhealthy = [item for item in results if item.phase not in (Phase.READY, Phase.PAUSED)]
     if not unhealthy:
         return _READY
     # If none of these instances could be observed, their health is unknown.
     return _UNKNOWN if all(item.problem for item in unhealthy) else _NOT_READY
 
 
-def _print(seen: Sequence[Overview], nothing: str) -> None:
+def _print(results: Sequence[Overview], if_empty: str) -> None:
     # Leave line wrapping to the terminal, so that a pipe receives whole lines. Only the tables use the width.
     console = Console(soft_wrap=True)
     if not console.is_terminal:
         console.width = _PIPED_WIDTH
-    if not seen:
-        console.print(Text(nothing))
-    for item in seen:
+    if not results:
+        console.print(Text(if_empty))
+    for item in results:
         _show(console, item)
 
 
 def _not_found_message(
-    api: Api, every: Sequence[Found], namespace: str | None, instance: str | None, stack: str | None
+    api: Api, unfiltered: Sequence[FoundInstance], namespace: str | None, instance: str | None, stack: str | None
 ) -> str:
     """Return the message for an empty result, with hints that help to spot a mistyped name."""
-    where = f"namespace {namespace}" if namespace else "any namespace that can be seen"
+    where = f"namespace {namespace}" if namespace else "any accessible namespace"
     of_stack, named = f" of stack {stack}" if stack else "", f" {instance}" if instance else ""
     lines = [f"No instance{named}{of_stack} in {where} ({api.target.origin})."]
-    if stack and every:
-        owners = sorted({item.owner.rpartition("/")[0] or "no stack" for item in every})
-        lines.append(f"Instances there are of {', '.join(owners)}.")
+    if stack and unfiltered:
+        owners = sorted({item.owner.rpartition("/")[0] or "no stack" for item in unfiltered})
+        lines.append(f"The instances there belong to {', '.join(owners)}.")
     elif namespace and _namespace_missing(api, namespace):
-        lines.append("There is no such namespace.")
+        lines.append("The namespace does not exist.")
     return " ".join(lines)
 
 
@@ -138,9 +146,9 @@ def _namespace_missing(api: Api, namespace: str) -> bool:
     return False
 
 
-def _as_json(one: Overview) -> Any:
+def _as_json(overview: Overview) -> Any:
     """Return an instance as `status --json` prints it, without the fields that only select what to display."""
-    fields = {**asdict(one), "todo": [line.text for line in one.todo]}
+    fields = {**asdict(overview), "todo": [line.text for line in overview.todo]}
     del fields["failure_by_agent"]
     return _camel(fields)
 
@@ -155,25 +163,21 @@ def _camel(value: Any) -> Any:
     return value
 
 
-_PIPED_WIDTH = 160
-
-
-def _show(console: Console, one: Overview) -> None:
-    line = Text.assemble((f"{one.namespace}/{one.instance}", "bold"), "  ", (one.phase, _COLORS.get(one.phase, "red")))
-    line.append(f"  {one.architecture}")
-    if one.server_version:
-        line.append(f"  Valkey {one.server_version}")
+def _show(console: Console, overview: Overview) -> None:
+    line = Text.assemble(
+        (f"{overview.namespace}/{overview.instance}", "bold"),
+        "  ",
+        (overview.phase, _COLORS.get(overview.phase, "red")),
+    )
+    line.append(f"  {overview.architecture}")
+    if overview.server_version:
+        line.append(f"  Valkey {overview.server_version}")
     console.print(line)
-    unhealthy = wrong(one.conditions)
-    if healthy := [condition for condition in one.conditions if condition not in unhealthy]:
-        summary = ", ".join(f"{'' if entry.status is Status.TRUE else 'not '}{entry.type}" for entry in healthy)
-        prefix = f"last seen {one.observed_at} " if one.observed_at else ""
-        console.print(Text(f"  {prefix}in order: {summary}", style="dim"))
-    if one.members:
-        console.print(_member_table(one.members))
-    if one.sentinels:
-        console.print(_sentinel_table(one.sentinels))
-    for text, style in _remarks(one):
+    if overview.members:
+        console.print(_member_table(overview.members))
+    if overview.sentinels:
+        console.print(_sentinel_table(overview.sentinels))
+    for text, style in _detail_lines(overview):
         console.print(Text(f"  {text}", style=style))
     console.print()
 
@@ -189,10 +193,10 @@ def _member_table(members: Sequence[MemberOverview]) -> Table:
         table.add_column(column, justify="right", no_wrap=True)
     for column in ("node", "zone", "version"):
         table.add_column(column, no_wrap=True)
-    if has_remarks := any(member.problem for member in members):
-        table.add_column("remark", overflow="fold")
+    if has_problems := any(member.problem for member in members):
+        table.add_column("problem", overflow="fold")
     for member in members:
-        remark = [Text(member.problem, style="yellow")] if has_remarks else []
+        problem = [Text(member.problem, style="yellow")] if has_problems else []
         table.add_row(
             member.pod,
             Text(member.role, style="" if member.role in ("primary", "replica") else "red"),
@@ -202,65 +206,69 @@ def _member_table(members: Sequence[MemberOverview]) -> Table:
             member.node,
             member.zone,
             member.version,
-            *remark,
+            *problem,
         )
     return table
 
 
 def _sentinel_table(sentinels: Sequence[SentinelOverview]) -> Table:
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 1))
-    for column in ("sentinel", "watches", "knows", "node", "zone", "version"):
+    for column in ("sentinel", "primary", "peers", "node", "zone", "version"):
         table.add_column(column, no_wrap=True)
-    if has_remarks := any(sentinel.problem for sentinel in sentinels):
-        table.add_column("remark", overflow="fold")
+    if has_problems := any(sentinel.problem for sentinel in sentinels):
+        table.add_column("problem", overflow="fold")
     for sentinel in sentinels:
-        peers = "" if sentinel.others is None else so_many(sentinel.others, "other")
-        remark = [Text(sentinel.problem, style="yellow")] if has_remarks else []
-        table.add_row(sentinel.pod, sentinel.watches, peers, sentinel.node, sentinel.zone, sentinel.version, *remark)
+        peers = "" if sentinel.others is None else str(sentinel.others)
+        problem = [Text(sentinel.problem, style="yellow")] if has_problems else []
+        table.add_row(sentinel.pod, sentinel.watches, peers, sentinel.node, sentinel.zone, sentinel.version, *problem)
     return table
 
 
-def _remarks(one: Overview) -> list[tuple[str, str]]:
+def _detail_lines(overview: Overview) -> list[tuple[str, str]]:
     """Return (text, style) lines with the problems, most important first, and then the next steps."""
-    remarks: list[tuple[str, str]] = []
-    if one.problem:
-        remarks.append((one.problem, "red"))
-    prefix = f"last seen {one.observed_at}: " if one.observed_at else ""
-    remarks += [(f"{prefix}{line}", "yellow") for line in _amiss(one)]
-    if one.failure:
-        heading = f"{one.failure_of} could not heal it" if one.failure_by_agent else "the last `up` failed"
-        remarks.append((f"{heading}: {one.failure}", "red"))
-    if one.advice:
-        remarks.append(("what to do:", "cyan"))
-        remarks += [(f"  {line}", "cyan") for line in one.advice]
-    if one.busy:
-        remarks.append((f"being worked on by {one.busy}", "cyan"))
+    lines: list[tuple[str, str]] = []
+    if overview.problem:
+        lines.append((overview.problem, "red"))
+    prefix = f"as of {overview.observed_at}: " if overview.observed_at else ""
+    lines += [(f"{prefix}{line}", "yellow") for line in _condition_lines(overview)]
+    if overview.failure:
+        heading = (
+            f"{overview.failure_of} could not repair the instance"
+            if overview.failure_by_agent
+            else "the last `pulumi up` failed"
+        )
+        lines.append((f"{heading}: {overview.failure}", "red"))
+    if overview.advice:
+        lines.append(("suggested fixes:", "cyan"))
+        lines += [(f"  {line}", "cyan") for line in overview.advice]
+    if overview.busy:
+        lines.append((f"reconcile in progress by {overview.busy}", "cyan"))
         # The Lease holder cannot resolve a blocked plan, so the user still needs to see it.
-        remarks += [(f"that will {line.text}", "yellow") for line in one.todo if line.blocked]
-    elif one.todo:
-        remarks.append(("`pulumi up` would:", "cyan"))
+        lines += [(f"that reconcile will {line.text}", "yellow") for line in overview.todo if line.blocked]
+    elif overview.todo:
+        lines.append(("`pulumi up` would:", "cyan"))
         # Never truncate a blocked line: it comes last in the plan and is not shown anywhere else.
-        shown = [line for number, line in enumerate(one.todo) if number < _MAX_STEPS_SHOWN or line.blocked]
-        remarks += [(f"  {line.text}", "cyan") for line in shown]
-        if len(one.todo) > len(shown):
-            remarks.append((f"  … and {len(one.todo) - len(shown)} more", "cyan"))
-    return remarks
+        shown = [line for number, line in enumerate(overview.todo) if number < _MAX_STEPS_SHOWN or line.blocked]
+        lines += [(f"  {line.text}", "cyan") for line in shown]
+        if len(overview.todo) > len(shown):
+            lines.append((f"  … and {len(overview.todo) - len(shown)} more", "cyan"))
+    return lines
 
 
-def _amiss(one: Overview) -> Iterator[str]:
+def _condition_lines(overview: Overview) -> Iterator[str]:
     """Yield the unhealthy conditions, merging duplicates. Pod conditions come first, as the likely root cause."""
-    unhealthy = wrong(one.conditions)
+    unhealthy = unhealthy_conditions(overview.conditions)
     causes = [condition for condition in unhealthy if condition.type in ("PodsScheduled", "PodsStarted")]
     others = [condition for condition in unhealthy if condition not in causes]
     grouped: dict[tuple[str, str, str], list[str]] = {}
     for entry in (*causes, *others):
-        if entry.type != "Ready" or not _is_redundant(entry, one, len(unhealthy) > 1):
+        if entry.type != "Ready" or not _is_redundant(entry, overview, len(unhealthy) > 1):
             grouped.setdefault((entry.status, entry.reason, entry.message), []).append(entry.type)
     for (status, reason, message), types in grouped.items():
         verb = "is" if len(types) == 1 else "are"
         yield f"{', '.join(types)} {verb} {status} ({reason}){f': {message}' if message else ''}"
 
 
-def _is_redundant(ready: Condition, one: Overview, others: bool) -> bool:  # noqa: FBT001
+def _is_redundant(ready: Condition, overview: Overview, others: bool) -> bool:  # noqa: FBT001
     """Return whether Ready only summarizes what is shown anyway: the plan, or `others` (other unhealthy conditions)."""
-    return bool(one.todo and not one.busy) or (others and ready.reason != "Blocked")
+    return bool(overview.todo and not overview.busy) or (others and ready.reason != "Blocked")

@@ -1,16 +1,23 @@
-"""Status records of members and Sentinels, and warnings about memory and certificates."""
+"""The table rows of members and Sentinels, and warnings about memory and certificates."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.model import Spec
 from valkeyctl.dataplane.progress import amount
+from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
 from valkeyctl.dataplane.replication.model import ServerView
+from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelView
+from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.tls import judge
-from valkeyctl.dataplane.view import Condition, NodeView, Role, Status, few
+from valkeyctl.dataplane.view import Absent, Condition, NodeView, Role, Status, View, few
 from valkeyctl.kube.client import Api
+from valkeyctl.kube.pod_diagnosis import remarks, why_silent
+from valkeyctl.kube.pods import PodFacts
+from valkeyctl.kube.replication import ReplicationObservation
 from valkeyctl.kube.secrets import read_certificates
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -51,18 +58,127 @@ class SentinelOverview:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
+# The construction of the rows.
+
+NOT_IN_SPEC = "no longer in the spec: the next `pulumi up` deletes it"
+
+
+def cluster_rows(spec: Spec, view: View, pods: Sequence[PodFacts], zones: Mapping[str, str]) -> list[MemberOverview]:
+    """Return the rows of a cluster's desired members, followed by those that a scale-in removes."""
+    by_member = {pod.member: pod for pod in pods}
+    offsets = {node.node_id: node.offset for node in view.nodes.values()}
+    rows: list[MemberOverview] = []
+    for member in (*spec.members, *spec.leaving):
+        node = view.outcomes.get(member)
+        row = _member_row(by_member[member], node, zones, [NOT_IN_SPEC] if member in spec.leaving else [])
+        if isinstance(node, NodeView):
+            lag = _lag(offsets.get(node.primary_id), node.offset) if node.role is Role.REPLICA else None
+            row = replace(row, slots=str(node.slots) if node.slots else "", lag=lag)
+        rows.append(row)
+    return rows
+
+
+def replication_rows(
+    observed: ReplicationObservation, pods: Sequence[PodFacts], zones: Mapping[str, str]
+) -> list[MemberOverview]:
+    """Return the rows of a replication group's members, ordered by ordinal."""
+    by_member = {pod.member: pod for pod in pods}
+    state = ReplicationState(observed.spec, observed.view)
+    primary = decide_primary(state).primary
+    rows: list[MemberOverview] = []
+    for member in observed.spec.members:
+        server = observed.view.outcomes.get(member)
+        problems: list[str] = []
+        lag = None
+        if isinstance(server, ServerView) and primary is not None and server is not primary:
+            if server.role is Role.PRIMARY:
+                problems.append(f"a second primary besides {primary.member}")
+            elif state.upstream_of.get(member) != primary.member:
+                problems.append(f"replicates {server.upstream}")
+            else:
+                lag = _lag(primary.history.offset, server.history.offset)
+        rows.append(replace(_member_row(by_member[member], server, zones, problems), lag=lag))
+    return rows
+
+
+def _member_row(pod: PodFacts, outcome: object, zones: Mapping[str, str], problems: Sequence[str]) -> MemberOverview:
+    """Build the columns that all topologies have. `outcome` is the result of querying the member's server."""
+    row = MemberOverview(pod.pod, "", node=pod.node, zone=zones.get(pod.node, ""))
+    if not isinstance(outcome, NodeView | ServerView):
+        role = "absent" if pod.phase == "Absent" else "unreachable"
+        return replace(row, role=role, problem="; ".join(filter(None, (*problems, why_silent(pod, outcome)))))
+    problems = [*problems, *remarks(pod)]
+    if outcome.role is Role.REPLICA and outcome.link is not None and not outcome.link.up:
+        problems.append("full sync in progress" if outcome.link.syncing else "replication link down")
+    return replace(row, role=str(outcome.role), keys=outcome.keys, version=outcome.version, problem="; ".join(problems))
+
+
+def _lag(primary_offset: int | None, offset: int) -> int | None:
+    return None if primary_offset is None else max(primary_offset - offset, 0)
+
+
+def sentinel_rows(
+    observed: ReplicationObservation, pods: Sequence[PodFacts], zones: Mapping[str, str]
+) -> tuple[SentinelOverview, ...]:
+    """Return the table rows of the desired Sentinels, ordered by ordinal, or () if the group has none."""
+    if observed.side is None or observed.watchers is None:
+        return ()
+    state = SentinelState(observed.side.spec, observed.watchers)
+    by_member = {pod.member: pod for pod in pods}
+    return tuple(
+        _sentinel_row(state, sentinel, by_member.get(sentinel) or _unknown_pod(state, sentinel), zones)
+        for sentinel in state.spec.declared
+    )
+
+
+def _unknown_pod(state: SentinelState, sentinel: Sentinel) -> PodFacts:
+    """Return a placeholder Pod for a Sentinel that is known only by address, which stands in for the Pod name."""
+    outcome = state.view.outcomes.get(sentinel)
+    return PodFacts(
+        sentinel, str(sentinel) if outcome is None or isinstance(outcome, Absent) else outcome.endpoint.pod, "Unknown"
+    )
+
+
+def _sentinel_row(
+    state: SentinelState, sentinel: Sentinel, pod: PodFacts, zones: Mapping[str, str]
+) -> SentinelOverview:
+    outcome, zone = state.view.outcomes.get(sentinel), zones.get(pod.node, "")
+    if not isinstance(outcome, SentinelView):
+        return SentinelOverview(pod.pod, node=pod.node, zone=zone, problem=why_silent(pod, outcome))
+    monitored = outcome.monitored
+    primary = state.member_at(monitored.address) if monitored else None
+    problems = [
+        *remarks(pod),
+        *([] if monitored else ["does not monitor this group"]),
+        *(["reports the primary as down"] if monitored and monitored.down else []),
+        *(["failover in progress"] if monitored and monitored.failing_over else []),
+        *([f"no quorum: {outcome.quorum_told}"] if monitored and not outcome.reaches_quorum else []),
+        *(["in TILT mode"] if outcome.in_tilt else []),
+    ]
+    return SentinelOverview(
+        pod.pod,
+        str(primary or (monitored.address if monitored else "")),
+        len(outcome.others),
+        node=pod.node,
+        zone=zone,
+        version=outcome.version,
+        problem="; ".join(problems),
+    )
+
+
+# ----------------------------------------------------------------------------------------------------------------------
 # The warning about primaries that reject writes because they have reached `maxmemory`.
 
 
-def memory_conditions(seen: Iterable[object]) -> tuple[Condition, ...]:
+def memory_conditions(outcomes: Iterable[object]) -> tuple[Condition, ...]:
     """Return a false MemoryLeft condition if a primary rejects writes for lack of memory, and otherwise ().
 
-    `seen` is the result of querying each member. The condition is deliberately not part of the data plane's report: the
+    `outcomes` has the result for each member. The condition is deliberately not part of the data plane's report: the
     instance still matches its spec, and the amount of data must not make `pulumi up` fail or detect drift.
     """
     full = [
         (server.member, server.memory)
-        for server in seen
+        for server in outcomes
         if isinstance(server, NodeView | ServerView) and server.role is Role.PRIMARY
         if server.memory is not None and server.memory.refuses_writes
     ]
@@ -72,8 +188,8 @@ def memory_conditions(seen: Iterable[object]) -> tuple[Condition, ...]:
         f"{member} uses {amount(memory.counted, of=memory.limit)} of its `maxmemory`" for member, memory in full
     )
     message = (
-        f"{usage}, and `{full[0][1].policy}` has it answer OOM to writes once that is full: declare more memory "
-        "(`resources.limits.memory`, or `config.maxmemory`), or delete keys"
+        f"{usage}, and `{full[0][1].policy}` makes it reject writes with OOM. Raise "
+        "`resources.limits.memory` or `config.maxmemory`, or delete keys"
     )
     return (Condition("MemoryLeft", Status.FALSE, "MaxmemoryReached", message),)
 
@@ -87,13 +203,13 @@ def certificate_conditions(api: Api, namespace: str, secret: str | None) -> tupl
     if not secret:
         return ()
     try:
-        verdict = judge(read_certificates(api, namespace, secret))
+        check = judge(read_certificates(api, namespace, secret))
     except ValkeyctlError:
         return ()  # Reported elsewhere if it prevents querying the servers.
-    if verdict.problem:
-        message = f"the certificate in Secret '{secret}' can't be used: {verdict.problem}. Renew it"
-        return (Condition("CertificateValid", Status.FALSE, "Unfit", message),)
-    if verdict.until:
-        message = f"the certificate in Secret '{secret}' runs out on {verdict.until}. Renew it"
-        return (Condition("CertificateValid", Status.FALSE, "RunsOut", message),)
+    if check.problem:
+        message = f"the certificate in Secret '{secret}' is not usable: {check.problem}. Renew it"
+        return (Condition("CertificateValid", Status.FALSE, "Invalid", message),)
+    if check.until:
+        message = f"the certificate in Secret '{secret}' expires on {check.until}. Renew it"
+        return (Condition("CertificateValid", Status.FALSE, "ExpiresSoon", message),)
     return ()

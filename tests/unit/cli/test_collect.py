@@ -14,8 +14,8 @@ from typer.testing import CliRunner, Result
 from tests.unit.agent.servers import Scripted
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, unschedulable, waiting, workload
-from valkeyctl.cli.collect import Overview, find_instances, wrong
-from valkeyctl.cli.main import _amiss, _remarks, app, code_of
+from valkeyctl.cli.collect import Overview, find_instances, unhealthy_conditions
+from valkeyctl.cli.main import _condition_lines, _detail_lines, app, exit_code_of
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.plan import Blocked, Done, PlanLine, Round, lines_of
@@ -60,7 +60,7 @@ def test_instances_are_found_by_status_and_by_statefulsets(api: Api, fake: FakeA
     other["metadata"]["labels"]["app.kubernetes.io/instance"] = "cache"
     fake.put(f"{SETS}/cache-s0", other)
     found = find_instances(api, "valkey", None)
-    assert [(one.instance, one.declared.shards, one.declared.replicas) for one in found] == [
+    assert [(one.instance, one.desired.shards, one.desired.replicas) for one in found] == [
         ("cache", 1, 1),
         ("sessions", 2, 1),
     ]
@@ -75,12 +75,12 @@ def test_servers_are_signed_in_at_with_the_secret_that_their_pods_mount(api: Api
     made["spec"]["template"]["spec"] = {"volumes": [{"name": "config"}, {"name": "secret", "secret": secret}]}
     fake.put(f"{SETS}/sessions-s0", made)
     mounted = {"user": None, "secretName": "mine", "key": "word"}
-    assert [one.declared.credentials for one in find_instances(api, "valkey", None)] == [mounted]
+    assert [one.desired.credentials for one in find_instances(api, "valkey", None)] == [mounted]
     declared = DesiredState(
         shards=1, replicas=1, credentials={"user": None, "secretName": "payments", "key": "password"}
     )
     write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", declared=declared))
-    assert [one.declared.credentials for one in find_instances(api, "valkey", None)] == [mounted]
+    assert [one.desired.credentials for one in find_instances(api, "valkey", None)] == [mounted]
 
 
 def test_it_shows_members_what_is_wrong_and_what_to_do(api: Api, fake: FakeApi, tmp_path: Path) -> None:
@@ -93,7 +93,7 @@ def test_it_shows_members_what_is_wrong_and_what_to_do(api: Api, fake: FakeApi, 
         "north",
         "sessions-s0-1: PodUnschedulable (Insufficient cpu)",
         "absent",
-        "the last `up` failed: it did not work",
+        "the last `pulumi up` failed: it did not work",
     ):
         assert text in done.output, done.output
 
@@ -129,14 +129,14 @@ def test_an_up_that_was_killed_elsewhere_is_not_waited_for(
     spec = {"holderIdentity": "ci@runner pid 7, up of x [a]", "leaseDurationSeconds": 10, "renewTime": at}
     fake.put("/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions", {"spec": spec})
     told = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
-    assert ("being worked on by ci@runner pid 7" in told) is works
+    assert ("reconcile in progress by ci@runner pid 7" in told) is works
     assert ("`pulumi up` would:" in told) is not works
 
 
 def test_the_failure_is_the_one_whose_it_was(api: Api, fake: FakeApi, tmp_path: Path) -> None:
     for whose, by_agent, said in (
-        ("any text", False, "the last `up` failed: no"),
-        ("up north", True, "up north could not heal it: no"),
+        ("any text", False, "the last `pulumi up` failed: no"),
+        ("up north", True, "up north could not repair the instance: no"),
     ):
         details = FailureDetails(by_agent=by_agent)
         status = InstanceStatus(
@@ -170,7 +170,7 @@ def test_a_bad_image_is_told_once_with_its_remedy(api: Api, fake: FakeApi, tmp_p
     done = run(fake, tmp_path, "-n", "valkey", "--transport", "direct")
     assert done.output.count(text) == 1, done.output
     assert "sessions-s0-0, sessions-s0-1, sessions-s1-0, sessions-s1-1: ErrImagePull" in done.output
-    assert "what to do:" in done.output
+    assert "suggested fixes:" in done.output
     assert "check `image`: valkey/valkey:9.9.9" in done.output
     # Nothing comes of waiting: that is no advice.
     assert "`pulumi up` would:" not in done.output
@@ -201,7 +201,7 @@ def test_what_was_wrong_with_pods_stays_a_sentence_of_the_failure(
     fake.put(f"{PODS}/sessions-s0-1", second)
     told = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
     whole = "the engine has ended. Run it again." if now == "worse" else failure
-    assert f"the last `up` failed: {whole}\n" in told, told
+    assert f"the last `pulumi up` failed: {whole}\n" in told, told
 
 
 def test_a_shard_that_leaves_is_shown_until_it_is_gone(api: Api, fake: FakeApi, tmp_path: Path) -> None:
@@ -210,7 +210,7 @@ def test_a_shard_that_leaves_is_shown_until_it_is_gone(api: Api, fake: FakeApi, 
     fake.put(f"{PODS}/sessions-s2-0", pod(2, podIP="127.0.0.1"))
     told = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
     (line,) = (line for line in told.splitlines() if line.strip().startswith("sessions-s2-0 "))
-    assert "not declared any more" in line
+    assert "no longer in the spec" in line
 
 
 @pytest.mark.parametrize("architecture", ["cluster", "replica"])
@@ -267,7 +267,7 @@ def test_what_takes_a_person_is_told_behind_any_number_of_steps() -> None:
     """The condition Ready, which begins with it, isn't told besides."""
     waits = tuple(Wait(Member(shard, 0), "it answers") for shard in range(12))
     todo = lines_of(Round[Wait]((), waits, Blocked("the data of shard 1 is gone", "Bring it back.")))
-    told = [line for line, _ in _remarks(Overview("valkey", "sessions", "Failed", todo=todo))]
+    told = [line for line, _ in _detail_lines(Overview("valkey", "sessions", "Failed", todo=todo))]
     assert told[-2:] == ["  fail: the data of shard 1 is gone. Bring it back.", "  … and 4 more"]
 
 
@@ -295,12 +295,16 @@ def test_causes_come_before_what_they_bring_about_and_nothing_is_said_twice() ->
         "MembersPresent is False (NoAnswer): s0-1: no answer",
         "Serving, Known are Unknown (MembersMissing): not known of s0-1",
     ]
-    assert list(_amiss(seen)) == lines
+    assert list(_condition_lines(seen)) == lines
     # Why it is blocked stands nowhere else while somebody works on it.
     blocked = Condition("Ready", Status.FALSE, "Blocked", "its data is gone")
-    assert "Ready is False (Blocked): its data is gone" in _amiss(replace(seen, conditions=(blocked,), busy="ann"))
-    assert list(_amiss(replace(seen, conditions=(blocked,)))) == []
-    assert list(_amiss(replace(seen, conditions=(blocked,), todo=()))) == ["Ready is False (Blocked): its data is gone"]
+    assert "Ready is False (Blocked): its data is gone" in _condition_lines(
+        replace(seen, conditions=(blocked,), busy="ann")
+    )
+    assert list(_condition_lines(replace(seen, conditions=(blocked,)))) == []
+    assert list(_condition_lines(replace(seen, conditions=(blocked,), todo=()))) == [
+        "Ready is False (Blocked): its data is gone"
+    ]
 
 
 def test_exit_codes_are_for_scripts(api: Api, fake: FakeApi, tmp_path: Path) -> None:
@@ -314,7 +318,7 @@ def test_exit_codes_are_for_scripts(api: Api, fake: FakeApi, tmp_path: Path) -> 
     assert run(fake, tmp_path, *where[2:], "-n", "valkye").exit_code == 2
     assert run(fake, tmp_path, *where, "--context", "nope").exit_code == 2
     ready = Overview("valkey", "sessions", "Ready")
-    assert [code_of(seen) for seen in ([], [ready], [ready, replace(ready, phase="Degraded")])] == [2, 0, 1]
+    assert [exit_code_of(seen) for seen in ([], [ready], [ready, replace(ready, phase="Degraded")])] == [2, 0, 1]
 
 
 def test_a_paused_one_misses_nobody(api: Api, fake: FakeApi, tmp_path: Path) -> None:
@@ -327,7 +331,7 @@ def test_a_paused_one_misses_nobody(api: Api, fake: FakeApi, tmp_path: Path) -> 
     done = run(fake, tmp_path, "-n", "valkey", "--exit-code")
     assert done.exit_code == 0, done.output
     assert "valkey/sessions  Paused  cluster  Valkey 9.1.2" in done.output
-    assert "in order: Paused" in done.output
+    assert "Paused is" not in done.output
     for word in ("absent", "ScaledDown", "pulumi up", "sessions-s0"):
         assert word not in done.output
     (seen,) = json.loads(run(fake, tmp_path, "-n", "valkey", "--json").output)
@@ -351,15 +355,15 @@ def test_a_pause_that_is_not_whole_is_said(api: Api, fake: FakeApi, tmp_path: Pa
     assert done.exit_code == 1, done.output
     assert "valkey/sessions  Degraded" in done.output
     assert "Paused is False (PodsRun): declared, but not done: sessions-s0-0" in done.output
-    assert "stop 1 Pod, as `paused` declares" in done.output
+    assert "stop 1 Pod, because `paused`" in done.output
 
 
 def test_a_name_that_is_mistyped_is_told_with_those_there_are(api: Api, fake: FakeApi, tmp_path: Path) -> None:
     write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", declared=DesiredState(shards=1, replicas=0)))
     done = run(fake, tmp_path, "-n", "valkey", "--stack", "prdo")
     assert "No instance of stack prdo in namespace valkey" in done.output
-    assert "Instances there are of acme/valkey/prod." in done.output
-    assert "There is no such namespace." in run(fake, tmp_path, "-n", "valkye").output
+    assert "belong to acme/valkey/prod." in done.output
+    assert "namespace does not exist" in run(fake, tmp_path, "-n", "valkye").output
 
 
 def test_json_is_for_programs(api: Api, fake: FakeApi, tmp_path: Path) -> None:
@@ -409,15 +413,15 @@ def test_who_may_read_no_secrets_sees_what_is_wrong_with_the_pods(api: Api, fake
     assert done.exit_code == 2, "nobody knows how it is"
     assert "sessions-s0-0" in done.output
     assert "ImagePullBackOff" in done.output
-    assert "what to do:" in done.output
+    assert "suggested fixes:" in done.output
 
 
 def test_what_takes_a_person_is_told_though_somebody_works_on_it() -> None:
     todo = (PlanLine("come to a stop"), PlanLine("any text", blocked=Blocked("its data is gone", "")))
-    lines = [text for text, _ in _remarks(Overview("valkey", "sessions", "Degraded", todo=todo, busy="ann"))]
+    lines = [text for text, _ in _detail_lines(Overview("valkey", "sessions", "Degraded", todo=todo, busy="ann"))]
     assert lines == [
-        "being worked on by ann",
-        "that will any text",
+        "reconcile in progress by ann",
+        "that reconcile will any text",
     ]
 
 
@@ -437,8 +441,8 @@ def test_what_was_seen_before_is_not_told_as_if_it_held_now(
     fake.fault = lambda _method, path: 403 if "/pods" in path else None
     done = run(fake, tmp_path, "-n", "valkey")
     assert "valkey/sessions  Unreachable" in done.output
-    assert f"  last seen {at} in order: Ready\n" in done.output
-    assert f"  last seen {at}: Serving is False (Down)\n" in done.output
+    assert "Ready" not in done.output
+    assert f"  as of {at}: Serving is False (Down)\n" in done.output
     (seen,) = json.loads(run(fake, tmp_path, "-n", "valkey", "--json").output)
     assert seen["observedAt"] == at
 
@@ -447,12 +451,12 @@ def test_what_was_seen_before_is_not_told_as_if_it_held_now(
     ("arguments", "told"),
     [
         (("--transport", "foo"), "'foo' is not one of 'portForward', 'direct'"),
-        (("--stack", ""), "'' can't be a stack: write prod, valkey/prod or acme/valkey/prod."),
-        (("--stack", "a b"), "'a b' can't be a stack"),
-        (("--instance", "x=y,z"), "'x=y,z' can't be a name"),
-        (("--instance", ""), "'' can't be a name"),
-        (("-n", "a/b"), "'a/b' can't be a name"),
-        (("-n", "a" * 64), "can't be a name"),
+        (("--stack", ""), "'' is not a valid stack name: use prod, valkey/prod or acme/valkey/prod."),
+        (("--stack", "a b"), "'a b' is not a valid stack name"),
+        (("--instance", "x=y,z"), "'x=y,z' is not a valid name"),
+        (("--instance", ""), "'' is not a valid name"),
+        (("-n", "a/b"), "'a/b' is not a valid name"),
+        (("-n", "a" * 64), "is not a valid name"),
     ],
 )
 def test_a_wrong_option_is_refused(fake: FakeApi, tmp_path: Path, arguments: tuple[str, ...], told: str) -> None:
@@ -501,7 +505,7 @@ def test_who_may_not_list_everywhere_sees_the_contexts_namespace(api: Api, fake:
     fake.fault = lambda _method, path: None if "/namespaces/default/" in path else 403
     assert [(one.namespace, one.instance) for one in find_instances(api, None, None)] == [("default", "cache")]
     fake.fault = lambda _method, _path: 403
-    with pytest.raises(ApiForbidden, match="Name a namespace that you may read"):
+    with pytest.raises(ApiForbidden, match="--namespace"):
         find_instances(api, None, None)
 
 
@@ -513,10 +517,10 @@ def test_what_counts_as_wrong() -> None:
         Condition("PodsOutdated", Status.FALSE, "AllCurrent"),
         Condition("PodsOutdated", Status.TRUE, "RevisionBehind"),
     ]
-    assert [c.reason for c in wrong(conditions)] == ["LinkDown", "NobodyAnswers", "RevisionBehind"]
+    assert [c.reason for c in unhealthy_conditions(conditions)] == ["LinkDown", "NobodyAnswers", "RevisionBehind"]
 
 
-def test_it_shows_the_architecture_and_what_is_in_order(api: Api, fake: FakeApi, tmp_path: Path) -> None:
+def test_it_shows_the_architecture_and_only_unhealthy_conditions(api: Api, fake: FakeApi, tmp_path: Path) -> None:
     conditions = [
         Condition("QuorumReachable", Status.TRUE, "Majority"),
         Condition("PodsOutdated", Status.FALSE, "AllCurrent"),
@@ -531,10 +535,11 @@ def test_it_shows_the_architecture_and_what_is_in_order(api: Api, fake: FakeApi,
     ] = "cache"
     done = run(fake, tmp_path, "-n", "valkey", "--transport", "direct")
     assert "valkey/cache  Degraded  later" in done.output
-    assert "in order: QuorumReachable, not PodsOutdated" in done.output
+    assert "QuorumReachable" not in done.output
+    assert "PodsOutdated" not in done.output
     assert "Ready is False (NoPrimary)" in done.output
     # What it can't ask it doesn't make up.
-    assert "can't look at the architecture later" in done.output
+    assert "does not support the architecture later" in done.output
     seen = json.loads(run(fake, tmp_path, "-n", "valkey", "--json").output)
     assert (seen[0]["architecture"], seen[0]["owner"]) == ("later", "acme/valkey/prod/cache")
 

@@ -28,7 +28,6 @@ from valkeyctl.dataplane.steps import AssignSlots, CompletedStep, DropSlots, Tak
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube import pods
 from valkeyctl.kube.client import connect
-from valkeyctl.kube.desired_state import DesiredState
 from valkeyctl.kube.discovery import Directory
 from valkeyctl.kube.errors import ApiBusy
 from valkeyctl.kube.pod_diagnosis import advice, trouble, why_silent
@@ -125,8 +124,8 @@ def test_the_lease_is_freed_only_while_the_primary_is_undecided(
 def test_status_omits_waits_for_pods_that_cannot_start() -> None:
     report: Any = SimpleNamespace(phase=Phase.DEGRADED, conditions=(), server_version="")
     todo = [PlanLine(TEXT, wait_reason=WaitReason.POD_MISSING), PlanLine("wait until it has a running Pod")]
-    found = collect.Found("valkey", "sessions", None, DesiredState(shards=1, replicas=0))
-    assert collect._answer(found, "", report, [BAD_IMAGE], outcomes={}, members=(), todo=todo).todo == (todo[1],)
+    observation = collect._Observation(report, [BAD_IMAGE], {}, todo)
+    assert collect._current(collect.Overview("valkey", "sessions", ""), None, observation).todo == (todo[1],)
 
 
 def test_status_shows_the_cause_of_an_unreachable_member_without_its_address() -> None:
