@@ -30,17 +30,6 @@ class Weight:
         mean = sum(self.sizes.values()) / len(self.sizes) if self.sizes else 0.0
         return sum(self.sizes.get(slot, mean) for slot in slots)
 
-    def describe(self) -> str:
-        """Describe the size for display after a line that names the slots."""
-        if not self.sizes:
-            return "size unknown: their owners are unreachable" if self.unknown else ""
-        keys = sum(self.keys.values())
-        size = amount(sum(self.sizes.values()))
-        contents = f"{keys:,} {'key' if keys == 1 else 'keys'}, {size}" if keys else "no keys"
-        if not self.unknown:
-            return f"they hold {contents}"
-        return f"{len(self.sizes)} of them hold {contents}; the owners of the other {len(self.unknown)} are unreachable"
-
 
 def amount(size: float, *, of: float | None = None) -> str:
     """Format bytes: "less than 1 MB", "about 12 MB", "about 15.0 GB" or, with `of`, "about 3 of 12 MB"."""

@@ -157,7 +157,7 @@ def _remove_from_sentinels(
             cause=cause,
             remedy="Make sure that all Sentinels are running and reachable, then run Pulumi again.",
         )
-    removed = ", ".join(str(member) for member, outcome in outcomes.items() if outcome is True)
+    removed = ", ".join(str(member) for member in sorted(outcomes) if outcomes[member] is True)
     return [CompletedStep(f"{removed}: stop monitoring {watch.name} (SENTINEL REMOVE)")] if removed else []
 
 

@@ -126,7 +126,7 @@ def test_scale_out_is_killed_and_resumed(deployment: Deployment[Cluster], cluste
     assert re.search(r"4,?096 slots.* keys", stack.run("preview").log.diagnostics())
     with deployment.writing(must_recover=True):
         # Valkey 8.1 migrates key by key, so the migration stops with the process that drives it.
-        steps.kill_update(stack, lambda mark: re.search(r"^say .* migrate .*slots?.* to s3-", mark) is not None)
+        steps.kill_update(stack, lambda mark: re.search(r"^say .* \d+ of 4096 slots migrated", mark) is not None)
         nodes = probe.ask(cluster.kube, stack.namespace, INSTANCE).values()
         assert sum(len(node.slots) for node in nodes if node.shard == 3) < 4096, "the migration must be incomplete"
         deployment.apply()

@@ -81,7 +81,7 @@ def test_a_shard_that_lost_every_copy_is_told_and_not_hidden(formed: Formed, kub
     assert "10922-16383" in failed.output
     assert "allowDataLoss" in failed.output
     assert "Traceback" not in failed.output
-    assert "stop before all is done: shard 2" in formed.stack.run("preview").output
+    assert "stop to prevent data loss: shard 2" in formed.stack.run("preview").output
     after = probe.ask(kube, formed.namespace, INSTANCE)
     for shard in (0, 1):
         assert probe.primary_of(after, shard).node_id == probe.primary_of(nodes, shard).node_id
@@ -91,7 +91,7 @@ def test_a_shard_that_lost_every_copy_is_told_and_not_hidden(formed: Formed, kub
 
     # With consent, the slots go to the shard's empty Pods, and the other shards keep their data.
     formed.stack.configure({INSTANCE: unattended(allowDataLoss=True)})
-    assert "go on without what is lost, since `allowDataLoss` is set: shard 2" in formed.stack.run("preview").output
+    assert "accept DATA LOSS because `allowDataLoss` is set: shard 2" in formed.stack.run("preview").output
     formed.stack.up()
     healed = probe.assert_ready(kube, formed.namespace, INSTANCE)
     assert probe.layout(healed) == probe.layout(nodes)

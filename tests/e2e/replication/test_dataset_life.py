@@ -62,7 +62,7 @@ def test_an_upgrade_replaces_every_pod_and_loses_nothing(sandbox: Sandbox) -> No
 
     both.configure(version="8.1")
     refused = both.stack.run("preview", expect=-1)
-    assert "a server of an older line can't read the data of a newer one" in refused.output
+    assert "cannot downgrade from Valkey 9.1" in refused.output
     assert "Traceback" not in refused.output
 
 

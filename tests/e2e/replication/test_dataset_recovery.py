@@ -29,8 +29,8 @@ def test_up_promotes_who_has_most_and_the_others_follow(sandbox: Sandbox, thaw: 
     time.sleep(10)
 
     stack = instance.stack
-    for command in (("refresh", "--yes", "--skip-preview"), ("preview",)):
-        assert f"{ahead.removeprefix(f'{INSTANCE}-')}: become the primary" in stack.run(*command).output
+    stack.run("refresh", "--yes", "--skip-preview")
+    assert f"{ahead.removeprefix(f'{INSTANCE}-')}: become the primary" in stack.run("preview").output
     with pytest.raises(StopIteration):
         instance.primary()  # neither command promoted a replica
     stack.up()

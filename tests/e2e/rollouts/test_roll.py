@@ -95,7 +95,7 @@ def test_an_upgrade_keeps_the_data_and_a_downgrade_is_refused(sandbox: Sandbox, 
 
     stack.configure({INSTANCE: older})
     refused = stack.run("preview", expect=-1)
-    assert "a server of an older line can't read the data of a newer one" in refused.output
+    assert "cannot downgrade from Valkey 9.1" in refused.output
     assert "Traceback" not in refused.output
     before = uids(kube, namespace)
     stack.up(expect=-1)

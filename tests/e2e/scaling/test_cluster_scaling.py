@@ -88,7 +88,7 @@ def test_meets_another_declared_layout(shared: Callable[..., Formed], kube: Kube
     slots = {0: "0-99", 1: "100-10921", 2: "10922-16383"}
     by_keys = {"maxParallel": 1, "method": "keys", "pipeline": 100}
     stack.configure({INSTANCE: small(slots=slots, migration=by_keys)})
-    assert "move 5361 slots" in stack.run("preview", "--diff").output
+    assert "migrate 5,361 slots" in stack.run("preview", "--diff").output
     assert "key by key" in stack.up(timeout_s=SCALED_S).output
     found = probe.layout(probe.assert_ready(kube, formed.namespace, INSTANCE))
     assert {shard: (min(owned), max(owned)) for shard, owned in found.items()} == {

@@ -52,18 +52,21 @@ def scale_out_and_in(sandbox: Sandbox, kube: Kube, version: str) -> None:
     assert re.search(r's0\s*: "0-5460" => "0-4095"', preview), preview
     moving = frozenset(range(4096, 5461)) | frozenset(range(9557, 10922)) | frozenset(range(15018, 16384))
     keys = sum(key_slot(f"k{number}".encode()) in moving for number in written)
-    summary = "move 4096 slots: s0 5461 => 4096, s1 5461 => 4096, s2 5462 => 4096, s3 0 => 4096"
-    assert f"to do: {summary}; they hold {keys:,} keys, less than 1 MB" in preview
+    summary = f"to do: scale out 3 -> 4 shards: migrate 4,096 slots ({keys:,} keys, less than 1 MB)"
+    assert f"{summary}; slots per shard: s0 5461 -> 4096, s1 5461 -> 4096, s2 5462 -> 4096, s3 0 -> 4096" in preview
     with client.writing(INSTANCE) as record:
         marks = stack.up().log.marks
         assert any(re.match(r"say SlotAssignment .* 4096 of 4096 slots migrated", mark.text) for mark in marks), marks
+        assert any("migrated 4,096 slots to shard 3" in mark.text for mark in marks), marks
         more = probe.layout(probe.assert_ready(kube, namespace, INSTANCE, shards=4))
         assert moved(before, more) == 4096, "the fewest"
         stack.run("preview", "--expect-no-changes")
 
         shards(stack, 3, version=version)
         preview = stack.run("preview", "--diff").output
-        assert re.search(r"to do: move 4096 slots: .*, s3 4096 => 0; they hold [\d,]+ keys, ", preview), preview
+        assert re.search(r"scale in 4 -> 3 shards: migrate 4,096 slots \([\d,]+ keys, .* s3 4096 -> 0", preview), (
+            preview
+        )
         stack.up()
     after = probe.layout(probe.assert_ready(kube, namespace, INSTANCE))
     assert moved(more, after) == 4096

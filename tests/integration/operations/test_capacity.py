@@ -49,7 +49,7 @@ def test_it_is_told_by_the_preview_refused_by_up_and_can_be_taken_back(
     news = stage.inputs(slots=MOST_TO_ONE, settings=little)
     assert SlotAssignmentProvider().diff("id", stage.outs, news).changes
     why = r"shard 0 would need about 2\d of 18 MB of `maxmemory`, and `noeviction` would reject writes"
-    assert re.search(f"`up` will move no slot: .*{why}", capsys.readouterr().err)
+    assert re.search(f"will not migrate any slots: .*{why}", capsys.readouterr().err)
     told = stage.fake.objects[DECLARED]
     with pytest.raises(UpdateFailed, match=why):
         stage.update(slots=MOST_TO_ONE, settings=little)

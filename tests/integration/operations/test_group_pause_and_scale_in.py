@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import suppress
@@ -140,10 +141,10 @@ def put_password(fake: FakeApi, secret: str, password: str) -> None:
 @pytest.mark.parametrize(
     ("password", "refused"),
     [
-        ("hunter2", "the Secret that is declared holds another password"),
+        ("hunter2", r"cannot switch to Secret 'mine'.*cause: its password differs"),
         (
             None,
-            "the servers run with the password in Secret 'sessions-auth', and namespace valkey has no Secret 'mine'",
+            r"cannot switch from Secret 'sessions-auth'.*cause: [^\n]*mine",
         ),
         (PASSWORD, ""),
     ],
@@ -158,7 +159,7 @@ def test_a_secret_with_another_password_is_refused(
     failures = PreflightProvider().check({}, declared(stage, credentials=MINE)).failures
     assert len(failures) == bool(refused)
     if refused:
-        assert f"auth.passwordSecret: {refused}" in failures[0].reason
+        assert re.search(f"auth.passwordSecret: {refused}", failures[0].reason, re.DOTALL)
         assert "hunter2" not in failures[0].reason
         assert password or "apply --server-side" in failures[0].reason, "it may be there, without that key"
 

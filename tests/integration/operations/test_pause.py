@@ -351,10 +351,12 @@ def test_made_paused_it_is_formed_when_it_comes(scene: Scene) -> None:
 def test_pods_that_stay_are_named(formed: tuple[Scene, dict[str, Any]]) -> None:
     scene, outs = formed
     inputs = scene.props(persistent=True, paused=True, timeout_s=1.0)
-    with pytest.raises(UpdateFailed, match=r"sessions is not paused: sessions-s0-0, .* and 2 more haven't stopped"):
+    with pytest.raises(
+        UpdateFailed, match=r"sessions is not paused: sessions-s0-0, .* and 2 more did not stop in time"
+    ):
         SlotAssignmentProvider().update("id", outs, inputs)
     assert scene.status["phase"] == "Degraded"
-    assert "haven't stopped" in scene.status["failure"]
+    assert "did not stop in time" in scene.status["failure"]
     seen = SlotAssignmentProvider().read("id", {**outs, "paused": True}).outs
     assert seen is not None
     assert (seen["phase"], seen["conditions"][0]["reason"]) == ("Degraded", "PodsRun")

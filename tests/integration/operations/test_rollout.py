@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -550,8 +551,8 @@ def test_a_primary_that_no_staying_member_can_follow_keeps_all(wide: Stage, monk
 def test_an_older_line_is_refused_at_preview_with_the_reason(stage: Stage) -> None:
     failures = PreflightProvider().check({}, prepared(stage, version="8.1.8")).failures
     assert len(failures) == 1
-    assert "Valkey 8.1.8 is declared where servers run 9.1" in failures[0].reason
-    assert 'Declare `version: "9.1"`' in failures[0].reason
+    assert re.search(r"cannot downgrade from Valkey 9\.1\S* to 8\.1\.8", failures[0].reason)
+    assert 'Set `version: "9.1"`' in failures[0].reason
     assert PreflightProvider().check({}, prepared(stage, version="9.1.1")).failures == [], "of the same line"
     assert PreflightProvider().check({}, prepared(stage, version=None)).failures == [], "an image that tells none"
 
@@ -566,7 +567,7 @@ def test_an_upgrade_that_was_killed_half_way_is_not_taken_back_unasked(stage: St
     stage.fake.objects[STATUS]["data"]["serverVersion"] = "8.1.8"
     olds, news = prepared(stage, version="9.1.2"), prepared(stage, version="8.1.8")
     (failure,) = PreflightProvider().check(olds, news).failures
-    assert "Valkey 8.1.8 is declared where servers run 9.1" in failure.reason
+    assert re.search(r"cannot downgrade from Valkey 9\.1\S* to 8\.1\.8", failure.reason)
     for server in stage.fleet.servers.values():
         server.freeze()
     try:

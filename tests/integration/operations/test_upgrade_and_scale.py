@@ -66,14 +66,14 @@ def test_all_are_upgraded_before_a_new_shard_takes_slots(older: Stage) -> None:
 
 
 def test_a_preview_lists_pods_before_slots_where_up_does(older: Stage, capsys: pytest.CaptureFixture[str]) -> None:
-    for version, first in (("9.1.2", "replace Pods"), ("8.1.8", "move ")):
+    for version, first in (("9.1.2", "replace Pods"), ("8.1.8", "scale out ")):
         capsys.readouterr()
         SlotAssignmentProvider().diff(
             "id", older.outs, older.inputs(shards=3.0, workload_revision=NEW, version=version)
         )
         told = [line for line in capsys.readouterr().err.splitlines() if line.startswith("to do: ")]
         assert told[0].startswith(f"to do: {first}"), told
-        assert sum("move 5" in line for line in told) == 1, told
+        assert sum("migrate 5," in line for line in told) == 1, told
         assert sum("replace Pods" in line for line in told) == 2, told
 
 
@@ -117,7 +117,7 @@ def test_all_of_it_can_be_taken_back_until_somebody_else_is_upgraded(older: Stag
     wanted = prepared(older, version="8.1.8", shards=2.0)
     assert PreflightProvider().check({}, wanted).failures == []
     refused = PreflightProvider().check({}, {**wanted, "shards": 3.0}).failures
-    assert 'Declare `version: "9.1"`' in refused[0].reason
+    assert 'Set `version: "9.1"`' in refused[0].reason
     older.fleet.spec = Spec("sessions", 2, 1, planned_layout(2), formed=True)
     older.sets.declare(GOOD)
     assert older.update(version="8.1.8")["phase"] == "Ready"

@@ -279,11 +279,11 @@ def test_sentinels_that_stay_and_can_not_be_told_end_an_up_as_any_failure_does(
     referred = {**sentinel(), "own": False}
     stage.create(sentinel=referred)
     sentinels.servers[0].kill()
-    with pytest.raises(UpdateFailed, match="couldn't be told to monitor") as raised:
+    with pytest.raises(UpdateFailed, match=f"SENTINEL REMOVE {NAME} failed on sentinel-0") as raised:
         stage.update(**TO_REPLICA)
-    assert "See that all Sentinels answer" in str(raised.value)
+    assert "all Sentinels are running" in str(raised.value)
     status = json.loads(json.dumps(stage.fake.objects[STATUS]["data"]))
-    assert "couldn't be told to monitor" in status["failure"]
+    assert "SENTINEL REMOVE" in status["failure"]
 
 
 def test_what_sentinels_know_of_an_earlier_time_counts_no_more(stage: Stage, sentinels: Sentinels) -> None:
@@ -297,8 +297,8 @@ def test_what_sentinels_know_of_an_earlier_time_counts_no_more(stage: Stage, sen
         stage.fake.put(path, pod)
     outs = stage.update()
     assert (outs["phase"], outs["primary"]) == ("Ready", "sessions-s0-1")
-    assert [line for line in stage.done() if "no more" in line] == [
-        f"sentinel-{n}: monitor {NAME} no more" for n in range(3)
+    assert [line for line in stage.done() if "(SENTINEL REMOVE)" in line] == [
+        f"sentinel-0, sentinel-1, sentinel-2: stop monitoring {NAME} (SENTINEL REMOVE)"
     ]
     assert sentinels.named() == {host(stage, SECOND)}
 

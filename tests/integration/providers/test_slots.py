@@ -147,7 +147,10 @@ def test_it_forms_tells_and_is_then_without_change(scene: Scene, capsys: pytest.
     assert not scene.fake.objects[LEASE]["spec"]["holderIdentity"]
     reasons = {(event["type"], event["reason"]) for event in scene.events()}
     assert {("Normal", "TopologyChanged"), ("Normal", "Ready")} <= reasons
-    assert "assign" in capsys.readouterr().err
+    output = capsys.readouterr().err
+    assert "assigned 16,384 slots to 3 shards (" in output
+    assert "joined 6 nodes (" in output
+    assert "Ready: 3 shards, 6 nodes, 16,384 slots covered" in output
     everything = json.dumps([outs, [o for path, o in scene.fake.objects.items() if path != SECRET]])
     assert PASSWORD not in everything
     assert base64.b64encode(PASSWORD.encode()).decode() not in everything
@@ -226,8 +229,9 @@ def test_a_preview_tells_what_the_slots_hold_that_will_move(scene: Scene, capsys
     for shard, count in ((0, 30), (1, 40), (2, 50)):
         write(scene.fleet, scene.primary(outs, shard), layout[shard] & moving, count)
         write(scene.fleet, scene.primary(outs, shard), layout[shard] - moving, 5)
-    line = "to do: move 4096 slots: s0 5461 => 4096, s1 5461 => 4096, s2 5462 => 4096, s3 0 => 4096"
-    assert scene.told(capsys, outs, shards=4.0) == [f"{line}; they hold 120 keys, less than 1 MB"]
+    line = "to do: scale out 3 -> 4 shards: migrate 4,096 slots"
+    counts = "slots per shard: s0 5461 -> 4096, s1 5461 -> 4096, s2 5462 -> 4096, s3 0 -> 4096"
+    assert scene.told(capsys, outs, shards=4.0) == [f"{line} (120 keys, less than 1 MB); {counts}"]
     # Nothing of it is in what Pulumi keeps: it would change with every key.
     assert "120" not in json.dumps(SlotAssignmentProvider().read("valkey/sessions", outs).outs)
 
@@ -239,7 +243,8 @@ def test_a_preview_tells_what_the_slots_hold_that_will_move(scene: Scene, capsys
     finally:
         for server in silent:
             server.thaw()
-    assert told == [f"{line}; 2731 of them hold 80 keys, less than 1 MB; the owners of the other 1365 don't answer"]
+    size = "2,731 of them hold 80 keys, less than 1 MB; the primaries of the other 1,365 did not respond"
+    assert told == [f"{line} ({size}); {counts}"]
 
 
 def test_a_preview_of_members_that_are_all_silent_ends_soon_and_says_so(
@@ -256,8 +261,8 @@ def test_a_preview_of_members_that_are_all_silent_ends_soon_and_says_so(
     finally:
         for server in scene.fleet.servers.values():
             server.thaw()
-    assert told[0].endswith("; size unknown: their owners are unreachable")
-    assert sooner[0].endswith("; what they hold can't be asked now")
+    assert "(size unknown: their primaries did not respond)" in told[0]
+    assert "(size unknown: the servers did not respond)" in sooner[0]
 
 
 def test_slots_that_an_interrupted_up_moved_are_told_with_equal_inputs(
@@ -273,9 +278,7 @@ def test_slots_that_an_interrupted_up_moved_are_told_with_equal_inputs(
         assert time.monotonic() < until
         time.sleep(0.05)
     told = scene.told(capsys, outs)
-    assert told[0] == (
-        "to do: move 10 slots that are with another shard than declared; they hold 7 keys, less than 1 MB"
-    )
+    assert told[0] == ("to do: restore the slot layout: migrate 10 slots (7 keys, less than 1 MB)")
 
 
 def test_a_node_timeout_that_was_changed_by_hand_is_seen_and_put_back(scene: Scene) -> None:

@@ -74,24 +74,6 @@ def test_tells_bytes(size: float, of: float | None, text: str) -> None:
     assert amount(size, of=of) == text
 
 
-@pytest.mark.parametrize(
-    ("held", "line"),
-    [
-        (weight(ALL, keys=40, size=MB), "they hold 4,000 keys, about 100 MB"),
-        (weight(SlotSet.span(3, 3), keys=1, size=70), "they hold 1 key, less than 1 MB"),
-        (weight(ALL, keys=0, size=0), "they hold no keys"),
-        (
-            weight(ALL, unknown=SlotSet.span(100, 101)),
-            "100 of them hold 1,000 keys, about 100 MB; the owners of the other 2 are unreachable",
-        ),
-        (Weight(unknown=ALL), "size unknown: their owners are unreachable"),
-        (Weight(), ""),
-    ],
-)
-def test_tells_what_slots_hold(held: Weight, line: str) -> None:
-    assert held.describe() == line
-
-
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     """The time, to be set by the test."""

@@ -90,3 +90,8 @@ def test_slots_that_are_elsewhere_than_declared_are_told_too() -> None:
         "restore the slot layout: migrate 10 slots (20 keys, about 1 MB)"
     )
     assert describe_misplaced_slots(Weight()) == ""
+
+
+@pytest.mark.parametrize(("keys", "contents"), [(0, "(no keys)"), (1, "(1 key, less than 1 MB)")])
+def test_empty_and_nearly_empty_slots_are_described(keys: int, contents: str) -> None:
+    assert describe_misplaced_slots(Weight({3: keys}, {3: 70.0 * keys})).endswith(contents)
