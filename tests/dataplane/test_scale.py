@@ -334,7 +334,7 @@ def test_a_key_that_cannot_be_sent_in_time_keeps_its_slot_where_it_is(name: str,
             fleet.ask(member, "CONFIG", "SET", name, short)
         error = str(scenes.blocked_reason(fleet, four))
         assert f"slot {slot} has a key of about 33 MB" in error
-        assert f"or declare `{name}: " in error
+        assert f"or set `{name}: " in error
         assert f"[{slot}->-" not in str(fleet.ask(source, "CLUSTER", "NODES"))
         for member in four.members:
             fleet.ask(member, "CONFIG", "SET", name, enough)

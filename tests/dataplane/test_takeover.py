@@ -97,10 +97,10 @@ def test_disks_that_are_all_empty_are_formed_anew_with_consent_only(line: str) -
     persistent = replace(SPEC, persistent=True)
     with Fleet(persistent, line) as fleet:
         fleet.start()
-        with pytest.raises(errors.Blocked, match="every disk came back empty"):
+        with pytest.raises(errors.Blocked, match="all its volumes are empty"):
             scenes.run(fleet)
         # The nodes have met by now, but their epochs are no evidence that they held data.
-        with pytest.raises(errors.Blocked, match="every disk came back empty"):
+        with pytest.raises(errors.Blocked, match="all its volumes are empty"):
             scenes.run(fleet)
         view = scenes.run(fleet, replace(persistent, accept_data_loss=True))
         scenes.assert_ready(fleet, view)

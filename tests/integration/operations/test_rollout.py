@@ -537,7 +537,7 @@ def test_a_primary_that_no_staying_member_can_follow_keeps_all(wide: Stage, monk
     for ordinal in (0, 1):
         wide.fleet.servers[Member(1, ordinal)].freeze()
     try:
-        with pytest.raises(Blocked, match="a member that stays is in sync with s1-2"):
+        with pytest.raises(Blocked, match="healthy disk is in sync with s1-2"):
             PreflightProvider().update("id", prepared(wide, replicas=2.0), prepared(wide, replicas=1.0))
     finally:
         for ordinal in (0, 1):

@@ -178,5 +178,5 @@ def test_reads_how_large_keys_are() -> None:
         with pytest.raises((ValueError, LookupError)):
             parse.bytes_per_key(nonsense)
     assert parse.numbers([1, 0]) == [1, 0]
-    with pytest.raises(ValueError, match="another kind"):
+    with pytest.raises(ValueError, match="unexpected reply type"):
         parse.numbers([1, b"x"])

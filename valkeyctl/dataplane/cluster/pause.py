@@ -11,11 +11,7 @@ from valkeyctl.dataplane.cluster.replicas import in_sync, lag_bytes, owner_of
 from valkeyctl.dataplane.cluster.shards import decide_shards, owns_nothing
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import NoAnswer, ValkeyctlError
-from valkeyctl.dataplane.info import (
-    aof_problem,
-    parse_info,
-    persistence_problem,
-)
+from valkeyctl.dataplane.info import aof_problem, parse_info, persistence_problem
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
 from valkeyctl.dataplane.plan import Done, Gathered, Round
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from valkeyctl.dataplane.candidates import (
-    Candidate,
-    failover_target,
-)
+from valkeyctl.dataplane.candidates import Candidate, failover_target
 from valkeyctl.dataplane.cluster.membership import knows
 from valkeyctl.dataplane.cluster.shards import Shard, has_copy, starts_election
 from valkeyctl.dataplane.cluster.state import ClusterState

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from valkeyctl.dataplane.candidates import (
-    Candidate,
-    switchover_target,
-)
+from valkeyctl.dataplane.candidates import Candidate, switchover_target
 from valkeyctl.dataplane.cluster.membership import announce_slots
 from valkeyctl.dataplane.cluster.plan import Plan, plan
 from valkeyctl.dataplane.cluster.replicas import can_hand_over, hand_over, is_fit, owner_of, start_switchover

@@ -53,7 +53,7 @@ def test_three_shards_do_not_hold_what_four_did() -> None:
     assert blocked is not None
     assert "shard 0 would need about 107 of 100 MB of `maxmemory`, shard 1" in blocked.reason
     assert "`noeviction` would reject writes" in blocked.reason
-    assert "more memory" in blocked.remedy
+    assert "resources.limits.memory" in blocked.remedy
 
 
 @pytest.mark.parametrize(

@@ -22,6 +22,7 @@ from tests.unit.dataplane.cluster.views import (
     formed,
 )
 from tests.unit.dataplane.cluster.world import World
+from valkeyctl.dataplane.candidates import IN_FLIGHT_BYTES
 from valkeyctl.dataplane.cluster.conditions import report as report_of
 from valkeyctl.dataplane.cluster.plan import plan as plan_of
 from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_retreat, plan_roles
@@ -123,7 +124,7 @@ def test_nothing_else_is_done_in_the_same_round() -> None:
 def test_members_that_do_not_exist_cannot_be_named() -> None:
     with pytest.raises(ValueError, match="s0-2 is not a member"):
         replace(SPEC, primaries={0: 2})
-    with pytest.raises(ValueError, match="no member s3-0"):
+    with pytest.raises(ValueError, match="s3-0 is not a member"):
         replace(SPEC, primaries={3: 0})
 
 
@@ -167,8 +168,8 @@ def test_primaries_among_those_that_go_hand_over_to_the_best_that_stays() -> Non
     world = formed(replace(WIDE, primaries={1: 2}))
     view = world.view()
     assert [node.member for node in leaving_primaries(WIDE, view, keep=2)] == [Member(1, 2)]
-    ahead = change(view, Member(1, 1), offset=100)
-    ahead = change(ahead, Member(1, 2), offset=100)
+    ahead = change(view, Member(1, 1), offset=IN_FLIGHT_BYTES)
+    ahead = change(ahead, Member(1, 2), offset=IN_FLIGHT_BYTES)
     assert plan_retreat(WIDE, ahead, keep=2) == Round((Switchover(Member(1, 1), Member(1, 2)),))
     full = change(ahead, Member(1, 1), disk_trouble="the last AOF write failed")
     assert plan_retreat(WIDE, full, keep=2) == Round((Switchover(Member(1, 0), Member(1, 2)),))

@@ -42,7 +42,7 @@ def cut_off(*members: Member, for_s: float = 60.0) -> View:
 def test_nobody_takes_over_without_a_vote_unless_that_was_declared() -> None:
     told = views.waits(SPEC, cut_off(S00, S10, for_s=1e6))
     assert "a majority of the primaries returns and elects s0-1 to replace t-s0-0" in told
-    assert "as declared" not in told
+    assert "as `takeover` allows" not in told
     assert "set `takeover: {afterSeconds: …}`" in told
 
 
