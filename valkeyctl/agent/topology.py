@@ -16,6 +16,7 @@ from valkeyctl.agent import client, http, peers
 from valkeyctl.agent.config.acl import ReplicationUserSync, SentinelUserSync
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.datadir import Unreadable
+from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover.base import FailoverMode, ManualMode
 from valkeyctl.agent.failover.cluster_takeover import Promotion, Upstream
@@ -31,7 +32,6 @@ from valkeyctl.agent.prestop import (
     SentinelSwitchover,
     holds_writes,
 )
-from valkeyctl.agent.replication.desired_state import DesiredStateCache
 from valkeyctl.agent.runtime import Loop, Part, PeerAddressBook, Runtime, Threads
 from valkeyctl.agent.self_report import ClusterStatusReporter, ReplicationStatusReporter, StoppedServerFiles
 from valkeyctl.agent.startup_gate import ClusterStartPolicy, ReplicationStartPolicy, StartupGate

@@ -163,7 +163,7 @@ class AppliedConfig:
             (self.run / _ISOLATED).unlink(missing_ok=True)
 
     def write_passwords(self, passwords: Passwords) -> None:
-        """Store the passwords. The former ones go first, so a concurrent reader always finds an accepted one."""
+        """Store the passwords. The previous ones go first, so a concurrent reader always finds an accepted one."""
         replace_file(self.run / _FORMER, "\n".join(password.hex() for password in passwords.former).encode())
         replace_file(self.run / _PRIMARY, passwords.primary)
         replace_file(self.run / _CURRENT, passwords.current)

@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 from valkeyctl.agent.client import Command, ErrorReply, Link, MalformedReply
 from valkeyctl.agent.config.acl import with_former
 from valkeyctl.agent.config.render import NOBODY
+from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover import sentinel_client
 from valkeyctl.agent.failover.base import StartAs, Told, Wait
@@ -25,7 +26,6 @@ from valkeyctl.agent.failover.sentinel_rules import StartupState, is_hopeless, m
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.monitor import DatasetState, Watch, in_sync, of_dataset
 from valkeyctl.agent.peers import Peers, RecentStatusCache, loads, secure
-from valkeyctl.agent.replication.desired_state import DesiredStateCache
 from valkeyctl.agent.self_report import ReplicationStatusReporter
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY, asks_another

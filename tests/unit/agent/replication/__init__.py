@@ -1,1 +1,0 @@
-"""Unit tests of `valkeyctl.agent.replication`."""
