@@ -15,7 +15,7 @@ from collections.abc import Callable
 from valkeyctl.agent import client
 from valkeyctl.agent.env import Environment, Log, read_environment
 from valkeyctl.agent.failover.base import StartAs
-from valkeyctl.agent.failover.lease.fencing import NOBODY
+from valkeyctl.agent.failover.lease.fencing import NO_PRIMARY
 from valkeyctl.agent.failover.lease.runner import LeaseFailover
 from valkeyctl.agent.http import Web, probe
 from valkeyctl.agent.ipc import IpcChannel
@@ -57,7 +57,7 @@ class Gate:
                 self.permitted = False
                 found = primacy.start_as(MemberStatus(self.place.member, role=Role.REPLICA), {}, 0.0)
                 assert isinstance(found, StartAs)
-                at = NOBODY if found.follow is None else primacy.endpoint_of(found.follow)
+                at = NO_PRIMARY if found.follow is None else primacy.endpoint_of(found.follow)
                 text = (self.place.config / "valkey.conf").read_text()
                 (self.place.run / "valkey.conf").write_text(f"{text}\nreplicaof {at.host} {at.port}\n")
                 self.permitted = True

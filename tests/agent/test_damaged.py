@@ -51,7 +51,7 @@ def test_the_only_copy_stays_where_it_is(line: str) -> None:
         pods.pods[PRIMARY].stop()
         originals = damage(pods, PRIMARY)
         pods.pods[PRIMARY].start()
-        eventually(lambda: pods.pods[PRIMARY].log().count("the server may start") > 4, pods)
+        eventually(lambda: pods.pods[PRIMARY].log().count("starting the server") > 4, pods)
         for part, content in originals.items():
             # Replace the file atomically, or a starting server could load a partial AOF.
             repaired = part.with_suffix(".mended")

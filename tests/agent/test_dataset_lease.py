@@ -139,7 +139,7 @@ def test_a_replica_that_is_promoted_by_hand_is_put_back() -> None:
 def test_a_primary_that_is_about_to_stop_hands_over() -> None:
     with pods_of("9.1", BY_LEASE) as pods:
         keys = form(pods)
-        assert "handed over" in hook(pods.pods[FIRST], handover_s=int(TIMEOUT_S))
+        assert "switchover complete" in hook(pods.pods[FIRST], handover_s=int(TIMEOUT_S))
         assert pods.primaries() != [FIRST]
         eventually(lambda: pods.settled() and pods.primaries() != [FIRST], pods)
         assert pods.held_by(pods.primaries()[0], keys)

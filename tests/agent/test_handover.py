@@ -113,7 +113,7 @@ def test_members_that_are_to_rest_take_over_from_nobody() -> None:
         assert hook(pod) == "handover.sh: switchover failed: no replica was promoted"
         pod.stopped = True
         pod.kill_server()
-        eventually(lambda: "its server is told not to" in pods.logs(), pods)
+        eventually(lambda: "not failing over: cluster-replica-no-failover" in pods.logs(), pods)
         # Wait longer than Valkey's own election would take.
         time.sleep(2 * NODE_TIMEOUT_MS / 1000)
         assert not scenes.is_primary(pods, OTHER)

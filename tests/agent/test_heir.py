@@ -33,7 +33,7 @@ def test_it_waits_for_the_one_that_replaced_it(line: str) -> None:
 
         pods.pods[HEIR].start_agent()
         pods.pods[FORMER].start()
-        eventually(lambda: "s0-1 owns slots of it since a newer epoch" in pods.pods[FORMER].log(), pods)
+        eventually(lambda: "s0-1 owns some of its slots with a newer epoch" in pods.pods[FORMER].log(), pods)
         until = time.monotonic() + HOLDS_S
         while time.monotonic() < until:
             assert not pods.pods[FORMER].listens(), pods.logs()

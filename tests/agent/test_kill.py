@@ -137,5 +137,5 @@ def test_replica(line: str) -> None:
             # The readiness probe may still reflect the killed process, so check the run ID too.
             eventually(lambda: scenes.run_id(pods, Member(0, 1)) != first and scenes.ready(pods), pods)
         assert scenes.is_primary(pods, Member(0, 0))
-        assert "it stands in" not in pods.logs()
+        assert "promoting self" not in pods.logs()
         assert writer.lost(Member(0, 1)) == []

@@ -57,7 +57,7 @@ def test_after_a_short_cut_it_goes_on_from_where_it_was(line: str) -> None:
         copies = full_copies(pods)
         pods.pods[PRIMARY].freeze_server()
         pods.ask(REPLICA, "CLIENT", "KILL", "TYPE", "MASTER")
-        eventually(lambda: "copies nobody until" in pods.pods[REPLICA].log(), pods)
+        eventually(lambda: "blocking replication" in pods.pods[REPLICA].log(), pods)
         time.sleep(AWAY_S)
         pods.pods[PRIMARY].thaw_server()
         eventually(lambda: scenes.ready(pods), pods)

@@ -24,7 +24,7 @@ def test_the_role_goes_to_who_is_wished_for_and_no_acknowledged_write_is_lost(li
                 dataset.spec = spec_of(2, formed=True, primary=target.ordinal)
                 reports = Told()
                 assert datasets.primary_of(dataset, datasets.run(dataset, told=reports)) == target
-                assert sum("hand the primary's role over" in step for step in reports.done) == 1
+                assert sum("switch over to" in step for step in reports.done) == 1
             writer.await_more()
         assert not writer.lost(FIRST)
 

@@ -109,7 +109,7 @@ def test_empty_disks_of_a_dataset_that_had_keys_need_a_persons_consent() -> None
         dataset.start()
         dataset.spec = spec_of(1, formed=True, persistent=True)
         error = datasets.blocked(dataset)
-        assert "every disk came back empty" in error.problem
+        assert "every volume is now empty" in error.problem
         assert "allowDataLoss" in error.remedy
         dataset.spec = spec_of(1, formed=True, persistent=True, accept_data_loss=True)
         assert datasets.primary_of(dataset, datasets.run(dataset)) == FIRST
@@ -140,11 +140,11 @@ def test_a_replica_promoted_by_hand_is_attached_again_and_it_is_told_what_that_d
         assert isinstance(next_plan, Round)
         (step,) = next_plan.actions
         assert isinstance(step, Demote)
-        assert "ARE DROPPED" in step.describe()
+        assert "DATA LOSS" in step.describe()
         reports = Told()
         assert datasets.primary_of(dataset, datasets.run(dataset, told=reports)) == FIRST
         waiting = [line for progress in reports.lines for line in progress.waiting]
-        assert any(line.startswith("about to: s0-1: stop being a second primary") for line in waiting)
+        assert any(line.startswith("about to: s0-1: demote extra primary") for line in waiting)
         assert dataset.holds(SECOND, keys)
         assert dataset.ask(SECOND, "EXISTS", "stray") == 0
 
@@ -175,7 +175,7 @@ def test_a_second_primary_with_other_data_is_left_to_a_person_and_the_rest_is_he
         dataset.follow(THIRD, THIRD)
         dataset.spec = spec_of(2, formed=True, last_primary=0)
         error = datasets.blocked(dataset)
-        assert "s0-1 is a second primary and holds 20 keys" in error.problem
+        assert "s0-1 is a second primary with 20 keys" in error.problem
         assert dataset.holds(SECOND, other)
         dataset.await_link(THIRD, to=FIRST)
 
@@ -229,7 +229,7 @@ def test_nobody_is_promoted_while_others_reach_the_primary() -> None:
                 progress=Told(),
                 may_go_on=lambda: None,
             )
-        assert "others reach it, so it may be the primary" in raised.value.problem
+        assert "it is running and may be the primary" in raised.value.problem
         assert dataset.told(SECOND)["role"] == "slave"
 
 
@@ -247,7 +247,7 @@ def test_a_disk_of_unknown_age_is_not_promoted_while_others_may_be_newer() -> No
         next_plan = datasets.what_next(dataset, away)
         assert isinstance(next_plan, Round)
         assert not any(isinstance(step, Promote) for step in next_plan.actions)
-        assert any("its data may be newer" in line for line in next_plan.describe())
+        assert any("it may have newer data" in line for line in next_plan.describe())
         dataset.resume(FIRST)
         assert datasets.primary_of(dataset, datasets.run(dataset, away), away) == FIRST
         assert dataset.holds(SECOND, keys)
@@ -268,6 +268,6 @@ def test_the_converge_waits_for_a_pod_that_is_away_and_serves_meanwhile() -> Non
                 may_go_on=lambda: None,
             )
         assert time.monotonic() - began < TIMEOUT_S
-        assert "s0-0: wait until it has a running Pod" in raised.value.problem
+        assert "s0-0: wait until its Pod is running" in raised.value.problem
         roles = [dataset.told(member)["role"] for member in (SECOND, THIRD)]
         assert sorted(map(str, roles)) == ["master", "slave"]

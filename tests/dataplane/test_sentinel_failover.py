@@ -199,7 +199,7 @@ def test_a_replica_that_cannot_catch_up_takes_nothing_over_and_writes_go_on(data
             session = Session(dataset.server_directory()[FIRST], DirectDialer(APPLICATION), 5.0)
             with StubbornWriter(dataset) as writer:
                 address = dataset.address(SECOND)
-                with pytest.raises(errors.ErrorReply, match="stays the primary"):
+                with pytest.raises(errors.ErrorReply, match="remains the primary"):
                     move(session, 5.0, ("FAILOVER", "TO", address.host, address.port, "TIMEOUT", 300))
                 count, deadline = len(writer.acknowledged), time.monotonic() + TIMEOUT_S
                 while len(writer.acknowledged) < count + 10:

@@ -10,7 +10,7 @@ from tests.core import core_on
 from tests.dataplane.scenes import Told
 from tests.dataplane.sentinels import NAME, PARAMETERS, WATCHER, Dataset
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.sentinel.conditions import report
+from valkeyctl.dataplane.replication.conditions import report_sentinels
 
 FIRST, SECOND = Member(0, 0), Member(0, 1)
 
@@ -26,12 +26,12 @@ def test_form_from_nothing_then_change_nothing_then_what_is_declared(line: str, 
     with Dataset(line, names=names) as dataset:
         dataset.start()
         spec = dataset.spec
-        status = report(spec, dataset.look(spec))
+        status = report_sentinels(spec, dataset.look(spec))
         assert [c.reason for c in status.conditions] == ["AllAnswer", "NotMonitoring", "NotMonitoring"]
         reports = Told()
         view = dataset.run(spec, told=reports)
         dataset.assert_as_declared(spec, FIRST)
-        assert all(condition.status.value == "True" for condition in report(spec, view).conditions)
+        assert all(condition.status.value == "True" for condition in report_sentinels(spec, view).conditions)
         assert len(reports.done) == 3
         assert WATCHER.password not in repr(reports.lines)
         rerun_reports = Told()
@@ -69,7 +69,7 @@ def test_what_was_done_by_hand_is_put_right(dataset: Dataset) -> None:
         dataset.run(spec, told=reports)
         dataset.assert_as_declared(spec, FIRST)
         assert [line for line in reports.done if "anew" in line] == [
-            f"sentinel-0: monitor {NAME} anew, at {dataset.address(FIRST)}"
+            f"sentinel-0: remove {NAME} and monitor it again at {dataset.address(FIRST)}"
         ]
 
 
@@ -96,7 +96,7 @@ def test_one_that_was_told_a_wrong_password_is_told_the_right_one(dataset: Datas
         reports = Told()
         dataset.run(spec, told=reports)
         dataset.assert_as_declared(spec, FIRST)
-        assert reports.done == ("sentinel-1: set with what it signs in to the servers as watcher",)
+        assert reports.done == ("sentinel-1: set its credentials for the servers (user watcher)",)
 
 
 def test_one_that_a_replica_let_in_too_late_signs_in_again(dataset: Dataset) -> None:
@@ -117,7 +117,7 @@ def test_one_that_a_replica_let_in_too_late_signs_in_again(dataset: Dataset) -> 
         dataset.run(spec, told=reports)
         assert all(_replica(dataset, ordinal)["flags"] == "slave" for ordinal in range(3))
         dataset.assert_as_declared(spec, FIRST)
-        assert all(line.endswith(": set with what it signs in to the servers as watcher") for line in reports.done)
+        assert all(line.endswith(": set its credentials for the servers (user watcher)") for line in reports.done)
 
 
 def test_one_that_another_sentinel_let_in_too_late_finds_it_again() -> None:

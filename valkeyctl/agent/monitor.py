@@ -20,8 +20,7 @@ from valkeyctl.dataplane.candidates import AOF_KINDS, Data
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.info import ListedReplica, is_database, listed_replicas, parse_info
 from valkeyctl.dataplane.model import Address, Endpoint, Member
-from valkeyctl.dataplane.replication import parse as replication_parse
-from valkeyctl.dataplane.replication.model import ServerView
+from valkeyctl.dataplane.replication.model import LEAST_REPLICAS, OBSERVATION, ServerView, server_view
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -190,7 +189,7 @@ class DatasetState(ServerState):
 
     def view(self, endpoint: Endpoint) -> ServerView:
         """Convert the state to a `ServerView`. Raises ValueError, KeyError or IndexError for malformed `INFO`."""
-        return replication_parse.server_view(endpoint, self.info, [b"replica-announce-ip", self.announces.encode()])
+        return server_view(endpoint, self.info, [b"replica-announce-ip", self.announces.encode()])
 
 
 def of_dataset(state: ServerState) -> DatasetState | None:
@@ -284,11 +283,7 @@ def _setting(reply: Reply) -> str:
     return text_of(reply[1]).decode(errors="replace")
 
 
-DATASET_LOOK = PollQuery(
-    (*replication_parse.OBSERVATION, replication_parse.LEAST_REPLICAS),
-    _read_replication_replies,
-    REPLICATION_IDLE_POLL_S,
-)
+DATASET_LOOK = PollQuery((*OBSERVATION, LEAST_REPLICAS), _read_replication_replies, REPLICATION_IDLE_POLL_S)
 
 
 class Watch:

@@ -152,7 +152,7 @@ def _sentinel_row(
         *([] if monitored else ["does not monitor this group"]),
         *(["reports the primary as down"] if monitored and monitored.down else []),
         *(["failover in progress"] if monitored and monitored.failing_over else []),
-        *([f"no quorum: {outcome.quorum_told}"] if monitored and not outcome.reaches_quorum else []),
+        *([f"no quorum: {outcome.quorum_error}"] if monitored and not outcome.reaches_quorum else []),
         *(["in TILT mode"] if outcome.in_tilt else []),
     ]
     return SentinelOverview(

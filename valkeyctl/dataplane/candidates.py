@@ -138,15 +138,15 @@ class Kind(StrEnum):
     UNKNOWN = "unknown"
     """The memory of a server that has not responded or was not polled yet. It may hold the newest data."""
 
-    NOTHING = "nothing"
+    NOTHING = "no data"
     """No data to load, or a replica that never completed a full sync."""
-    SNAPSHOT = "snapshot"
+    SNAPSHOT = "RDB"
     """An RDB file. Writes after the save are lost."""
-    LOG = "log"
+    LOG = "AOF"
     """An AOF. It may lack up to two seconds of acknowledged writes, which the server buffers during an fsync."""
-    FULL_LOG = "full log"
+    FULL_LOG = "fsynced AOF"
     """An AOF written with `appendfsync always`, which has every acknowledged write."""
-    LIVE = "live"
+    LIVE = "in memory"
     """The memory of a server that is a primary, or has synced with one since it started."""
 
 

@@ -12,12 +12,11 @@ from valkeyctl.dataplane.client import Credentials, Dialer
 from valkeyctl.dataplane.model import Directory as MemberDirectory
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.plan import Done, Plan
-from valkeyctl.dataplane.replication.conditions import ENDPOINTS, DatasetReport, report, together
+from valkeyctl.dataplane.replication.conditions import ENDPOINTS, DatasetReport, report, report_sentinels, together
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary, settled_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.observe import observe
 from valkeyctl.dataplane.replication.plan import Action, plan
-from valkeyctl.dataplane.sentinel.conditions import report as report_sentinels
 from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelSpec, SentinelsView
 from valkeyctl.dataplane.sentinel.observe import observe as observe_sentinels
 from valkeyctl.dataplane.sentinel.plan import plan as plan_sentinels

@@ -105,9 +105,9 @@ _PHASE_OF_STEP: Mapping[type[AtMember] | None, UpdatePhase | None] = {
     sentinel.SetAuth: UpdatePhase.CONFIGURE_SENTINELS,
     sentinel.Reconnect: UpdatePhase.CONFIGURE_SENTINELS,
     sentinel.Reset: UpdatePhase.CONFIGURE_SENTINELS,
-    sentinel.Follow: None,
+    sentinel.FollowPrimary: None,
     sentinel.SetPriority: None,
-    sentinel.AskServers: None,
+    sentinel.SetInfoPeriod: None,
 }
 #: During a rollout, the steps of these phases only bring a replaced Pod back, so they count as part of the rollout.
 _REJOIN_PHASES = (UpdatePhase.JOIN_NODES, UpdatePhase.ATTACH_REPLICAS, UpdatePhase.REMOVE_NODES)

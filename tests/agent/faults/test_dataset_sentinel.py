@@ -57,7 +57,7 @@ def test_sentinels_that_were_told_to_forget_it_are_not_told_again_by_who_stops()
         watching.tell_all("SENTINEL REMOVE", NAME)
         assert "switchover complete" in hand_over(pods, FIRST), pods.logs()
         assert pods.primaries() != [FIRST]
-        assert watching.asked().naming == ()
+        assert watching.asked().monitoring == ()
 
 
 @pytest.mark.parametrize("persistent", [True, False])
@@ -111,7 +111,7 @@ def test_a_sentinel_that_forgot_the_name_is_told_again(line: str) -> None:
     with watched(line) as (pods, watching):
         with valkey.Valkey(host=watching.addresses[1], port=26379) as client:
             client.execute_command("SENTINEL REMOVE", NAME)
-        eventually(lambda: len(watching.asked().naming) == 3, pods, 90)
+        eventually(lambda: len(watching.asked().monitoring) == 3, pods, 90)
 
 
 def test_a_replica_is_passed_over_no_longer_than_a_handover_takes() -> None:

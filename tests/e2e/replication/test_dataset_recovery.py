@@ -30,7 +30,7 @@ def test_up_promotes_who_has_most_and_the_others_follow(sandbox: Sandbox, thaw: 
 
     stack = instance.stack
     stack.run("refresh", "--yes", "--skip-preview")
-    assert f"{ahead.removeprefix(f'{INSTANCE}-')}: become the primary" in stack.run("preview").output
+    assert f"{ahead.removeprefix(f'{INSTANCE}-')}: promote to primary" in stack.run("preview").output
     with pytest.raises(StopIteration):
         instance.primary()  # neither command promoted a replica
     stack.up()

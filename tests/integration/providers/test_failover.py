@@ -102,10 +102,10 @@ def test_every_pod_is_replaced_in_order_and_no_write_is_lost(stage: Stage, capsy
         writer.await_more()
     assert outs["phase"] == "Ready"
     assert set(stage.sets.revisions().values()) == {"r2"}
-    assert [line for line in stage.done() if "replaced Pod" in line or "role over" in line] == [
+    assert [line for line in stage.done() if "replaced Pod" in line or "switch over" in line] == [
         "s0-2: replaced Pod",
         "s0-1: replaced Pod",
-        "s0-0: hand the primary's role over to s0-1",
+        "s0-0: switch over to s0-1 (FAILOVER TO)",
         "s0-0: replaced Pod",
     ]
     assert outs["primary"] == "sessions-s0-1"
@@ -174,7 +174,7 @@ def test_a_roll_moves_the_role_for_a_token_too(stage: Stage) -> None:
     stage.sets.declare("r2")
     outs = stage.update(workload_revision="r2", handover={"to": "any", "token": "today"})
     assert outs["primary"] == "sessions-s0-1"
-    assert [line for line in stage.done() if "role over" in line] == ["s0-0: hand the primary's role over to s0-1"]
+    assert [line for line in stage.done() if "switch over" in line] == ["s0-0: switch over to s0-1 (FAILOVER TO)"]
 
 
 def test_a_roll_gives_the_role_at_once_to_whom_a_token_names(stage: Stage, capsys: pytest.CaptureFixture[str]) -> None:
@@ -183,7 +183,7 @@ def test_a_roll_gives_the_role_at_once_to_whom_a_token_names(stage: Stage, capsy
     assert "switch over from s0-0 to s0-2, then s0-0" in stage.told(capsys, **asked)[0]
     stage.sets.declare("r2")
     assert stage.update(**asked)["primary"] == "sessions-s0-2"
-    assert [line for line in stage.done() if "role over" in line] == ["s0-0: hand the primary's role over to s0-2"]
+    assert [line for line in stage.done() if "switch over" in line] == ["s0-0: switch over to s0-2 (FAILOVER TO)"]
 
 
 @pytest.mark.core
@@ -279,7 +279,7 @@ def test_disks_that_come_back_empty_are_a_persons_to_judge_where_there_were_keys
     stage.update(persistent=True)
     assert "empty" not in stage.fake.objects[STATUS]["data"]
     _come_back_empty(stage)
-    with pytest.raises(UpdateFailed, match="all its data is gone"):
+    with pytest.raises(UpdateFailed, match="all data is lost"):
         stage.update(persistent=True, timeout_s=PATIENCE_S + 3)
 
 

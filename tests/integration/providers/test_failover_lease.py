@@ -115,7 +115,7 @@ def test_the_first_holder_is_appointed_and_promoted_by_its_agent(stage: Stage) -
     assert agents.promoted == [FIRST]
     assert stage.fake.objects[LEASE]["spec"]["holderIdentity"] == "sessions-s0-0"
     assert stage.behind("rw") == ("sessions-s0-0",)
-    assert not any("become the primary" in line for line in stage.done())
+    assert not any("promote to primary" in line for line in stage.done())
     assert stage.changes() is False
 
 
@@ -168,7 +168,7 @@ def test_nobody_is_promoted_past_the_holder(stage: Stage) -> None:
     with Agents(stage):
         stage.create()
     stage.dataset.kill(FIRST)
-    with pytest.raises(UpdateFailed, match="it is decided who the primary is"):
+    with pytest.raises(UpdateFailed, match="a primary is elected"):
         stage.update(timeout_s=2.0)
     assert {stage.dataset.told(member)["role"] for member in (SECOND, THIRD)} == {"slave"}
 
@@ -184,7 +184,7 @@ def test_newer_writes_of_a_lost_primary_are_given_up_by_consent_alone(
         with pytest.raises(UpdateFailed, match=r"s0-0 may have unreplicated writes.*`allowDataLoss: true`"):
             stage.update(timeout_s=5.0)
         assert agents.promoted == [FIRST]
-        with pytest.raises(UpdateFailed, match="s0-0: wait until it answers"):
+        with pytest.raises(UpdateFailed, match="s0-0: wait until it responds"):
             stage.update(timeout_s=5.0, allow_data_loss=True)
         assert agents.promoted == [FIRST, SECOND]
     assert stage.dataset.told(THIRD)["master_host"] == stage.dataset.servers[SECOND].host

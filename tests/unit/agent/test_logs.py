@@ -13,9 +13,9 @@ from valkeyctl.agent.env import Log
 
 def test_text_format() -> None:
     to = io.StringIO()
-    Log(to=to).info("gate", "the server may start", waited_s=1.5)
+    Log(to=to).info("gate", "starting the server", waited_s=1.5)
     assert re.fullmatch(
-        r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z gate: the server may start \[waited_s=1\.5\]\n", to.getvalue()
+        r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z gate: starting the server \[waited_s=1\.5\]\n", to.getvalue()
     )
 
 

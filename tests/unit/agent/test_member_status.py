@@ -102,7 +102,7 @@ def test_nonsense_is_refused(text: str) -> None:
 
 def test_what_travels_is_plain_json() -> None:
     told = json.loads(MemberStatus(Member(0, 0), data=Data(Kind.SNAPSHOT, "a" * 40, 7)).encode())
-    assert told["data"] == {"kind": "snapshot", "offset": 7, "replication_id": "a" * 40, "written_at": None}
+    assert told["data"] == {"kind": "RDB", "offset": 7, "replication_id": "a" * 40, "written_at": None}
 
 
 def test_the_tales_of_the_largest_cluster_are_read_long_before_they_are_old() -> None:

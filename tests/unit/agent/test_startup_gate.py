@@ -112,7 +112,7 @@ def test_a_primary_with_nothing_waits_for_its_copy_to_be_promoted(tmp_path: Path
         held.tales[OTHER] = promoted_tale()
         eventually(lambda: held.permit == "t1")
         eventually(lambda: held.gate.hold_reason == "")
-    assert held.log.getvalue().count("the server waits") == 1, "what is waited for is told once"
+    assert held.log.getvalue().count("delaying server start") == 1, "what is waited for is told once"
 
 
 def test_an_absent_member_is_waited_for_no_longer_than_the_rules_say(tmp_path: Path) -> None:
@@ -122,7 +122,7 @@ def test_an_absent_member_is_waited_for_no_longer_than_the_rules_say(tmp_path: P
         held.request("t1")
         eventually(lambda: held.permit == "t1")
         assert time.monotonic() - began >= held.rules.absent_s
-    assert "WARNING gate: the server may start" in held.log.getvalue()
+    assert "WARNING gate: starting the server" in held.log.getvalue()
 
 
 def test_a_copy_that_loads_is_waited_for_also_while_its_agent_starts_again(tmp_path: Path) -> None:
@@ -169,7 +169,7 @@ def test_who_was_promoted_because_of_a_promise_is_found(tmp_path: Path) -> None:
         eventually(lambda: not held.gate.held)
         held.tales[OTHER] = promoted_tale()
         eventually(lambda: held.permit == "t1")
-    assert "s0-1 owns its slots by now" in held.log.getvalue()
+    assert "s0-1 now owns its slots" in held.log.getvalue()
 
 
 def test_nothing_is_promised_to_who_could_not_act_on_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -296,7 +296,7 @@ def test_a_member_that_is_known_starts_at_once(tmp_path: Path) -> None:
     with held.running():
         held.request("t1")
         eventually(lambda: held.permit == "t1")
-    assert "the server waits" not in held.log.getvalue()
+    assert "delaying server start" not in held.log.getvalue()
     assert not (held.environment.run / SET_ASIDE).exists()
 
 
@@ -380,7 +380,7 @@ def test_a_verdict_that_took_too_long_is_not_acted_on(tmp_path: Path) -> None:
     write = held.log.write
 
     def frozen(text: str) -> int:
-        if "the server may start" in text and held.tales[OTHER].primary_id == OTHER_ID:
+        if "starting the server" in text and held.tales[OTHER].primary_id == OTHER_ID:
             held.tales[OTHER] = replica_tale()
             time.sleep(STATUS_MAX_AGE_S + 0.1)
         return write(text)
@@ -388,7 +388,7 @@ def test_a_verdict_that_took_too_long_is_not_acted_on(tmp_path: Path) -> None:
     held.log.write = frozen  # type: ignore[method-assign]
     with held.running():
         held.request("t1")
-        eventually(lambda: "has a copy" in held.gate.hold_reason)
+        eventually(lambda: "has data" in held.gate.hold_reason)
         assert held.permit == ""
 
 
@@ -398,11 +398,11 @@ def test_a_newer_owner_that_the_own_disk_does_not_know_is_asked_too(tmp_path: Pa
     held = Held(tmp_path, primary_tale(), {OTHER: knows})
     with held.running():
         held.request("t1")
-        eventually(lambda: "s0-2 owns slots of it since a newer epoch" in held.gate.hold_reason)
+        eventually(lambda: "s0-2 owns some of its slots with a newer epoch" in held.gate.hold_reason)
         assert held.permit == ""
         held.tales[heir] = MemberStatus(heir, server=Server.UP, node_id="3" * 40, slots=SLOTS, config_epoch=5)
         eventually(lambda: held.permit == "t1")
-    assert "s0-2 owns its slots by now" in held.log.getvalue()
+    assert "s0-2 now owns its slots" in held.log.getvalue()
 
 
 def fail(held: Held, times: int, *, understood: bool = True) -> None:

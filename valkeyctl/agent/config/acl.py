@@ -15,7 +15,7 @@ from valkeyctl.agent.config.files import AppliedConfig, Passwords, read_shared, 
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.monitor import Watch, of_dataset
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.replication.parse import ANNOUNCED
+from valkeyctl.dataplane.replication.model import ANNOUNCED
 from valkeyctl.dataplane.sentinel.model import SENTINEL, SENTINELS_AT_SERVERS
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
 

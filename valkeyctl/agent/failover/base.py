@@ -41,12 +41,13 @@ class StartAs:
 
     def __post_init__(self) -> None:
         if self.writable and self.follow is not None:
-            raise ValueError("a primary follows nobody")
+            raise ValueError("a server cannot start both writable and as a replica")
 
     def __str__(self) -> str:
         """Return a log message."""
-        role = "the primary" if self.writable else f"a replica of {self.follow or 'nobody yet'}"
-        return f"the server may start as {role}: {self.why}"
+        replica = f"a replica of {self.follow}" if self.follow else "a replica without a primary"
+        role = "the primary" if self.writable else replica
+        return f"starting the server as {role}: {self.why}"
 
 
 @dataclass(frozen=True)
@@ -58,7 +59,7 @@ class Wait:
 
     def __str__(self) -> str:
         """Return a log message."""
-        return f"the server waits, for {self.until_s:g} s at most: {self.why}"
+        return f"delaying server start for up to {self.until_s:g}s: {self.why}"
 
 
 class FailoverMode(Protocol):
@@ -79,7 +80,7 @@ class FailoverMode(Protocol):
         """
         ...
 
-    def start_as(self, me: MemberStatus, told: Told, waited_s: float) -> StartAs | Wait:
+    def start_as(self, me: MemberStatus, peers: Told, waited_s: float) -> StartAs | Wait:
         """Decide whether the stopped local server may start, and in which role.
 
         `waited_s` is the number of seconds since the start was requested. The server starts writable only if no other
@@ -111,42 +112,42 @@ class FailoverMode(Protocol):
 #
 # A server starts writable only if it is the only member. Otherwise the reconciler promotes one after querying them all.
 
-HEARD_S = 1.0
+PEER_WAIT_S = 1.0
 """Seconds to wait for the peers' statuses. The wait is short because the primary can also be set after the start."""
 
 
 def start_as(  # noqa: PLR0911  (one return per case)
-    declared: DesiredState | None, me: MemberStatus, told: Told, waited_s: float, *, followed: bool
+    declared: DesiredState | None, me: MemberStatus, peers: Told, waited_s: float, *, followed: bool
 ) -> StartAs | Wait:
     """Decide how a server starts in manual mode. Pure.
 
     `followed` is whether this Pod's server was a replica when it was last observed.
     """
-    primaries = sorted(member for member, status in told.items() if status.is_primary)
+    primaries = sorted(member for member, status in peers.items() if status.is_primary)
     if primaries:
         names = " and ".join(map(str, primaries))
         if len(primaries) > 1:
-            return StartAs(f"{names} are primaries; who counts is to be decided")
+            return StartAs(f"{names} are primaries, and the reconciler has not chosen one yet")
         return StartAs(f"{names} is the primary", primaries[0])
     if declared is None or not declared.formed:
-        return StartAs("who is the first primary is to be decided")
+        return StartAs("the first primary has not been chosen yet")
     if declared.members == (me.member,) and not followed:
         return _start_single_member(declared, me)
-    upstreams = {status.upstream for status in told.values() if status.linked and status.upstream is not None} - {
+    upstreams = {status.upstream for status in peers.values() if status.linked and status.upstream is not None} - {
         me.member
     }
     if len(upstreams) == 1:
-        return StartAs("others follow it", upstreams.pop())
-    silent = [str(member) for member in declared.members if member != me.member and member not in told]
-    if silent and waited_s < HEARD_S:
-        return Wait(f"not heard yet: {', '.join(silent)}", HEARD_S)
-    return StartAs("nobody tells of a primary")
+        return StartAs("other replicas are connected to it", upstreams.pop())
+    silent = [str(member) for member in declared.members if member != me.member and member not in peers]
+    if silent and waited_s < PEER_WAIT_S:
+        return Wait(f"no status yet from {', '.join(silent)}", PEER_WAIT_S)
+    return StartAs("no member reports a primary")
 
 
 def _start_single_member(declared: DesiredState, me: MemberStatus) -> StartAs:
     """Start the only member as the primary, unless its persistent volume has lost its data."""
     if declared.persistent and me.data.kind is Kind.NOTHING:
-        return StartAs("its disk is empty, and it has had data")
+        return StartAs("its volume is empty, but the instance was Ready before")
     return StartAs("it is the only member", writable=True)
 
 
@@ -180,9 +181,9 @@ class ManualMode:
         del since
         return False
 
-    def start_as(self, me: MemberStatus, told: Told, waited_s: float) -> StartAs | Wait:
+    def start_as(self, me: MemberStatus, peers: Told, waited_s: float) -> StartAs | Wait:
         """Apply the module's `start_as` to the current desired state."""
-        return start_as(self._declared(), me, told, waited_s, followed=self._followed())
+        return start_as(self._declared(), me, peers, waited_s, followed=self._followed())
 
     def hand_over(self, deadline: float) -> str:
         """Switch over to the best replica; see `FailoverMode.hand_over`."""

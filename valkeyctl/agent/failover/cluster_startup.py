@@ -2,7 +2,8 @@
 
 A primary that restarts within the node timeout is still the primary, even if it is empty or loaded an old RDB, and its
 replicas would replace their data with its own. A primary therefore starts only when no other member of its shard has
-newer data. Otherwise it waits until that member is promoted (`cluster_takeover.stand_in`) and then joins as a replica.
+newer data. Otherwise it waits until that member is promoted (`cluster_takeover.decide_takeover`) and then joins as a
+replica.
 
 Joining as a replica requires a running server that announces the new slot owner. If the new owner is recorded only in
 the node tables of stopped servers, the old primary would serve until one of them starts, and then lose the writes that
@@ -61,10 +62,10 @@ class Rules:
         """Return the timeouts for servers whose `cluster-node-timeout` is `node_timeout_s` seconds."""
         return cls(absent_s=max(cls.absent_s, 2 * node_timeout_s + 5.0))
 
-    def patience_s(self, tale: MemberStatus) -> float:
+    def patience_s(self, status: MemberStatus) -> float:
         """Return the seconds to wait for a member that has newer data or knows of a node that does."""
         waits_s = {Server.DOWN: self.stuck_s, Server.LOADING: self.loading_s, Server.UP: self.alive_s}
-        return waits_s[tale.server]
+        return waits_s[status.server]
 
 
 RULES = Rules()
@@ -92,7 +93,7 @@ class Start:
 
     def __str__(self) -> str:
         """Return a log message."""
-        return f"the server may start: {self.why}"
+        return f"starting the server: {self.why}"
 
 
 @dataclass(frozen=True)
@@ -104,43 +105,41 @@ class Hold:
 
     def __str__(self) -> str:
         """Return a log message."""
-        return f"the server waits, for {self.until_s:g} s at most: {self.why}"
+        return f"delaying server start for up to {self.until_s:g}s: {self.why}"
 
 
-def decide(me: MemberStatus, told: Told, waited_s: float, *, rules: Rules = RULES) -> Start | Hold:
+def decide(me: MemberStatus, peers: Told, waited_s: float, *, rules: Rules = RULES) -> Start | Hold:
     """Decide whether the stopped server of `me` may start now.
 
-    `told` should include members of other shards, because they may know of newer slot owners. `waited_s` is the number
+    `peers` should include members of other shards, because they may know of newer slot owners. `waited_s` is the number
     of seconds since the start was requested.
     """
     if not me.node_id:
         return Start("it is a new node")
     if me.role is Role.REPLICA:
-        return Start("it is a replica, and gets its data from its primary")
+        return Start("it is a replica and syncs from its primary")
     if not me.entrusted:
         return Start("it owns no slots")
-    running = _running(told)
+    running = _running(peers)
     new_owners = (*newer_owners(me.node_id, me.slots, me.config_epoch, running), *_promoted(me, running))
     if new_owners and me.slots.issubset(union(owner.slots for owner in new_owners)):
         same_shard = [
             owner for owner in new_owners if owner.member is not None and owner.member.shard == me.member.shard
         ]
         heir_id = max(same_shard, key=lambda owner: owner.config_epoch).node_id if same_shard else ""
-        return Start(
-            f"{_names(new_owners)} owns its slots by now, so it joins as a replica", cedes=True, heir_id=heir_id
-        )
-    return _decide_from_peers(me, told, waited_s, _known_replicas(me), rules)
+        return Start(f"{_names(new_owners)} now owns its slots, so it joins as a replica", cedes=True, heir_id=heir_id)
+    return _decide_from_peers(me, peers, waited_s, _known_replicas(me), rules)
 
 
-def newer_owners(node_id: str, slots: SlotSet, epoch: int, told: Told) -> Iterator[Owner]:
+def newer_owners(node_id: str, slots: SlotSet, epoch: int, peers: Told) -> Iterator[Owner]:
     """Yield the other nodes that, according to any peer, own some of `slots` with a config epoch above `epoch`."""
-    for status in told.values():
+    for status in peers.values():
         for owner in status.claims:
             if owner.node_id != node_id and owner.config_epoch > epoch and owner.slots & slots:
                 yield owner
 
 
-def _promoted(me: MemberStatus, told: Told) -> Iterator[Owner]:
+def _promoted(me: MemberStatus, peers: Told) -> Iterator[Owner]:
     """Yield this node's former replicas that have taken over since it stopped.
 
     A replica has taken over if it is a primary with some of this node's slots or, if this node was only importing
@@ -148,18 +147,18 @@ def _promoted(me: MemberStatus, told: Told) -> Iterator[Owner]:
     not announce that immediately, so a replica can be elected with a lower one.
     """
     replicas = {follower.node_id for follower in me.followers if follower.primary_id == me.node_id}
-    for status in told.values():
+    for status in peers.values():
         if status.node_id in replicas and status.role is Role.PRIMARY and (status.slots & me.slots or not me.slots):
             yield Owner(status.node_id, status.member, status.config_epoch, status.slots)
 
 
-def follows(tale: MemberStatus, primary_id: str) -> bool:
+def follows(status: MemberStatus, primary_id: str) -> bool:
     """Return whether a member is a replica of the node `primary_id`."""
-    return tale.role is Role.REPLICA and tale.primary_id == primary_id
+    return status.role is Role.REPLICA and status.primary_id == primary_id
 
 
 @dataclass(frozen=True)
-class _Newer:
+class _WaitCause:
     """A reason to wait for a member that has or may have newer data, and the timeout in seconds."""
 
     why: str
@@ -167,73 +166,77 @@ class _Newer:
 
 
 def _decide_from_peers(
-    me: MemberStatus, told: Told, waited_s: float, mates: Collection[Member], rules: Rules
+    me: MemberStatus, peers: Told, waited_s: float, replicas: Collection[Member], rules: Rules
 ) -> Start | Hold:
-    """Decide from the peers' data and node tables. `mates` are the members whose statuses are required."""
-    own_data = f"its own data ({_describe(me)})"
-    newer = [*_offline_owners(me, told, rules), *_replicas_ahead(me, told, own_data, rules)]
+    """Decide from the peers' data and node tables. `replicas` are the members whose statuses are required."""
+    own_data = f"the local data ({_describe(me)})"
+    newer = [*_offline_owners(me, peers, rules), *_replicas_ahead(me, peers, own_data, rules)]
     awaited = [entry for entry in newer if waited_s < entry.patience_s]
     if awaited:
         return Hold("; ".join(entry.why for entry in awaited), max(entry.patience_s for entry in awaited))
-    silent = sorted(replica for replica in mates if replica not in told)
+    silent = sorted(replica for replica in replicas if replica not in peers)
     unnamed = sum(1 for entry in me.followers if entry.primary_id == me.node_id and entry.member is None)
-    missing = ", ".join([*map(str, silent), *(["a replica without a name"] * unnamed)])
-    timeout_s = rules.log_s if _wasnt_replaced(me, told) else rules.absent_s
+    missing = ", ".join([*map(str, silent), *(["a replica with an unknown hostname"] * unnamed)])
+    timeout_s = rules.log_s if _was_not_failed_over(me, peers) else rules.absent_s
     if missing and waited_s < timeout_s:
-        return Hold(f"not heard yet: {missing}", timeout_s)
+        return Hold(f"no status yet from {missing}", timeout_s)
     if newer:
         late = "; ".join(entry.why for entry in newer)
-        lost = "what only that one has is lost, or what is written until it comes back"
-        return Start(f"{late}; it didn't come up, or wasn't promoted, in {waited_s:.0f} s: {lost}", warning=True)
+        lost = "either its newer writes or those accepted until it returns will be lost"
+        return Start(f"{late}; it did not start or was not promoted within {waited_s:.0f}s: {lost}", warning=True)
     if missing:
-        return Start(f"not heard in {waited_s:.0f} s: {missing}; nobody else is ahead", warning=True)
+        return Start(
+            f"no status from {missing} within {waited_s:.0f}s, and no other peer reports newer data", warning=True
+        )
     return Start(f"no other member of its shard has newer data than {own_data}")
 
 
-def _offline_owners(me: MemberStatus, told: Told, rules: Rules) -> Iterator[_Newer]:
+def _offline_owners(me: MemberStatus, peers: Told, rules: Rules) -> Iterator[_WaitCause]:
     """Yield a reason to wait for each newer slot owner that only stopped or loading servers know about.
 
     Any of those servers announces the new owner once it is serving, so wait for them and for the owner itself.
     """
-    known = union(owner.slots for owner in newer_owners(me.node_id, me.slots, me.config_epoch, _running(told)))
+    known = union(owner.slots for owner in newer_owners(me.node_id, me.slots, me.config_epoch, _running(peers)))
     unresolved = me.slots - known
-    owners = {owner.node_id: owner for owner in newer_owners(me.node_id, unresolved, me.config_epoch, told)}
+    owners = {owner.node_id: owner for owner in newer_owners(me.node_id, unresolved, me.config_epoch, peers)}
     for node_id, owner in sorted(owners.items()):
         reporters = [
             status
-            for _, status in sorted(told.items())
+            for _, status in sorted(peers.items())
             if any(
                 claim.node_id == node_id
                 for claim in newer_owners(me.node_id, unresolved, me.config_epoch, {me.member: status})
             )
         ]
         patience_s = max(map(rules.patience_s, reporters))
-        if all(status.node_id != node_id for status in told.values()):
+        if all(status.node_id != node_id for status in peers.values()):
             patience_s = max(patience_s, rules.absent_s)
         sources = ", ".join(f"{status.member} (server {status.server})" for status in reporters)
-        yield _Newer(f"{_names([owner])} owns slots of it since a newer epoch, as only {sources} can tell", patience_s)
+        yield _WaitCause(
+            f"{_names([owner])} owns some of its slots with a newer epoch, known only to {sources}", patience_s
+        )
 
 
-def _replicas_ahead(me: MemberStatus, told: Told, own: str, rules: Rules) -> Iterator[_Newer]:
+def _replicas_ahead(me: MemberStatus, peers: Told, own: str, rules: Rules) -> Iterator[_WaitCause]:
     """Yield a reason to wait for each replica that has newer data. An unresponsive server may have some too."""
-    copies = [status for status in told.values() if follows(status, me.node_id)]
-    ranking = CandidateRanking(copies)
-    for status in sorted(copies, key=lambda status: status.member):
+    replicas = [status for status in peers.values() if follows(status, me.node_id)]
+    ranking = CandidateRanking(replicas)
+    for status in sorted(replicas, key=lambda status: status.member):
         if not ranking.is_ahead(status, me):
             continue
-        what = (
-            f"has a copy ({_describe(status)})" if status.data.kind is not Kind.UNKNOWN else "doesn't tell what it has"
-        )
-        which = "newer" if status.data.kind is not Kind.UNKNOWN else "which may be newer"
-        yield _Newer(f"{status.member} (server {status.server}) {what}, {which} than {own}", rules.patience_s(status))
+        if status.data.kind is Kind.UNKNOWN:
+            what = "has unknown data, which may be newer"
+        else:
+            what = f"has data ({_describe(status)}) that is newer"
+        yield _WaitCause(f"{status.member} (server {status.server}) {what} than {own}", rules.patience_s(status))
 
 
-def _running(told: Told) -> Told:
+def _running(peers: Told) -> Told:
     """Return the statuses of members whose servers are serving. A starting server learns their view immediately."""
-    return {member: status for member, status in told.items() if status.server is Server.UP}
+    return {member: status for member, status in peers.items() if status.server is Server.UP}
 
 
-def _wasnt_replaced(me: MemberStatus, told: Told) -> bool:
+def _was_not_failed_over(me: MemberStatus, peers: Told) -> bool:
     """Return whether a primary with an AOF can rule out that it was failed over while it was down.
 
     An election needs a majority of the primaries. If the primaries that did not answer are too few for a majority, at
@@ -242,11 +245,11 @@ def _wasnt_replaced(me: MemberStatus, told: Told) -> bool:
     """
     if me.data.kind not in (Kind.LOG, Kind.FULL_LOG):
         return False
-    newest_epoch = max(owner.config_epoch for status in (me, *told.values()) for owner in status.claims)
-    if any(status.current_epoch > max(newest_epoch, me.current_epoch) for status in told.values()):
+    newest_epoch = max(owner.config_epoch for status in (me, *peers.values()) for owner in status.claims)
+    if any(status.current_epoch > max(newest_epoch, me.current_epoch) for status in peers.values()):
         return False
     voters = {owner.node_id for owner in me.owners if owner.slots} | {me.node_id}
-    answered = sum(1 for status in told.values() if status.node_id in voters and status.server is Server.UP)
+    answered = sum(1 for status in peers.values() if status.node_id in voters and status.server is Server.UP)
     majority = len(voters) // 2 + 1
     return answered > len(voters) - majority
 
@@ -261,9 +264,9 @@ def _known_replicas(me: MemberStatus) -> set[Member]:
     return followed - {me.member}
 
 
-def _describe(tale: MemberStatus) -> str:
-    at = "" if tale.data.offset is None else f" at offset {tale.data.offset}"
-    return f"{tale.data.kind}{at}"
+def _describe(status: MemberStatus) -> str:
+    at = "" if status.data.offset is None else f" at offset {status.data.offset}"
+    return f"{status.data.kind}{at}"
 
 
 def _names(owners: Collection[Owner]) -> str:

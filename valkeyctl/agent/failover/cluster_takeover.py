@@ -1,6 +1,6 @@
 """Forced failover when a primary's server is down, and protection against replication from the wrong primary.
 
-`stand_in` decides whether a replica takes over (pure), and `Promotion` runs it on a thread. `Upstream` blocks
+`decide_takeover` decides whether a replica takes over (pure), and `Promotion` runs it on a thread. `Upstream` blocks
 replication while another node may have the primary's address.
 """
 
@@ -41,7 +41,7 @@ from valkeyctl.dataplane.view import Role
 # Every replica applies the same rules to the same statuses, so all choose the same candidate without coordination.
 
 
-class How(StrEnum):
+class FailoverOption(StrEnum):
     """The option of `CLUSTER FAILOVER`."""
 
     FORCE = "FORCE"
@@ -52,13 +52,13 @@ class How(StrEnum):
 class Promote:
     """A decision to promote the replica now. `warning` is set if newer data may be lost."""
 
-    how: How
+    how: FailoverOption
     why: str
     warning: bool = False
 
     def __str__(self) -> str:
         """Return a log message."""
-        return f"it stands in for its primary ({self.how}): {self.why}"
+        return f"promoting self (CLUSTER FAILOVER {self.how}): {self.why}"
 
 
 @dataclass(frozen=True)
@@ -69,17 +69,17 @@ class Stay:
 
     def __str__(self) -> str:
         """Return a log message."""
-        return f"it doesn't stand in for its primary: {self.why}"
+        return f"not failing over: {self.why}"
 
 
-def stand_in(
-    me: MemberStatus, told: Told, down_s: float, *, forced_s: float | None = None, rules: Rules = RULES
+def decide_takeover(
+    me: MemberStatus, peers: Told, down_s: float, *, forced_s: float | None = None, rules: Rules = RULES
 ) -> Promote | Stay:
     """Decide whether to promote the replica `me` now, and how. Pure; acting twice on one result is harmless.
 
     Args:
         me: The local status. It must be from after the primary was first reported down.
-        told: The peers' statuses. The primary's must also be from after that, and at most a second old, because the
+        peers: The peers' statuses. The primary's must also be from after that, and at most a second old, because the
             safety of a takeover depends on it.
         down_s: Seconds since the primary was first reported down.
         forced_s: Seconds since `CLUSTER FAILOVER FORCE` was last sent during this outage; None if it was not.
@@ -89,145 +89,158 @@ def stand_in(
     refusal = _why_ineligible(me, primary_entry)
     if refusal or primary_entry is None:
         return Stay(refusal)
-    takeover = _Case(me, primary_entry, told, rules)
-    refusal = takeover.primary_refuses() or takeover.others_first(down_s)
+    takeover = _Takeover(me, primary_entry, peers, rules)
+    refusal = takeover.why_primary_stays() or takeover.why_defer(down_s)
     return Stay(refusal) if refusal else takeover.promotion(forced_s)
 
 
-def _why_ineligible(me: MemberStatus, office: Owner | None) -> str:
+def _why_ineligible(me: MemberStatus, primary_entry: Owner | None) -> str:
     """Return why this replica cannot take over regardless of its peers, or "" if it can."""
     if me.server is not Server.UP or me.role is not Role.REPLICA:
-        return "it is no replica that serves"
-    if office is None or not (office.slots or me.importing):
-        return "its primary owns no slots"
+        return "the local server is not a running replica"
+    if primary_entry is None or not (primary_entry.slots or me.importing):
+        return "the primary owns no slots"
     if me.data.kind is Kind.NOTHING:
-        return "it never had a whole copy of its primary's data"
+        return "this replica never completed a full sync"
     if me.data.kind is Kind.UNKNOWN:
-        return "it isn't known what data it has"
+        return "the state of the local data is unknown"
     return ""
 
 
-def _has_comparable_data(tale: MemberStatus) -> bool:
+def _has_comparable_data(status: MemberStatus) -> bool:
     """Return whether a replica's data can be compared. Data in the memory of an unresponsive server cannot."""
-    return tale.data.kind is not Kind.UNKNOWN and (tale.server is Server.UP or tale.data.kind is not Kind.LIVE)
+    return status.data.kind is not Kind.UNKNOWN and (status.server is Server.UP or status.data.kind is not Kind.LIVE)
 
 
-class _Case:
+class _Takeover:
     """The inputs of one takeover decision: a replica, its primary's node table entry, and the peers' statuses."""
 
-    def __init__(self, me: MemberStatus, office: Owner, told: Told, rules: Rules) -> None:
-        self.me, self.office, self.told, self.rules = me, office, told, rules
-        others = [status for status in told.values() if follows(status, office.node_id) and status.member != me.member]
-        rivals = [status for status in others if _has_comparable_data(status)]
-        self.mute = {status.member for status in others} - {status.member for status in rivals}
-        self.scale = CandidateRanking([me, *rivals])
-        self.rivals = sorted(rivals, key=self.scale.position)
-        by_id = next((status for status in told.values() if status.node_id == office.node_id), None)
+    def __init__(self, me: MemberStatus, primary_entry: Owner, peers: Told, rules: Rules) -> None:
+        self.me, self.primary_entry, self.peers, self.rules = me, primary_entry, peers, rules
+        others = [
+            status for status in peers.values() if follows(status, primary_entry.node_id) and status.member != me.member
+        ]
+        other_replicas = [status for status in others if _has_comparable_data(status)]
+        self.unresponsive = {status.member for status in others} - {status.member for status in other_replicas}
+        self.ranking = CandidateRanking([me, *other_replicas])
+        self.other_replicas = sorted(other_replicas, key=self.ranking.position)
+        by_id = next((status for status in peers.values() if status.node_id == primary_entry.node_id), None)
         # If the primary's Pod now has another node ID, that Pod's status proves that the old node is gone.
-        self.primary = by_id or (told.get(office.member) if office.member is not None else None)
+        self.primary = by_id or (peers.get(primary_entry.member) if primary_entry.member is not None else None)
 
-    def primary_refuses(self) -> str:
+    def why_primary_stays(self) -> str:
         """Return why the primary must not be replaced, or "" if it should be."""
-        entry, primary = self.office, self.primary
-        new_owners = newer_owners(entry.node_id, entry.slots, entry.config_epoch, self.told)
+        entry, primary = self.primary_entry, self.primary
+        new_owners = newer_owners(entry.node_id, entry.slots, entry.config_epoch, self.peers)
         if entry.slots and entry.slots.issubset(union(owner.slots for owner in new_owners)):
-            return "its primary's slots have another owner by now"
+            return "the primary's slots already have a new owner"
         if primary is None:
-            return "its primary's agent hasn't told how it is"
+            return "no status from the primary's agent"
         if primary.node_id != entry.node_id:
             # The Pod lost its volume. The old node cannot return, and the new node has none of its data.
             return ""
-        return self._why_primary_stays(primary)
+        return self._why_primary_can_restart(primary)
 
-    def _why_primary_stays(self, primary: MemberStatus) -> str:
+    def _why_primary_can_restart(self, primary: MemberStatus) -> str:
         if primary.role is not Role.PRIMARY or not primary.entrusted:
-            return "its primary has given up its slots"
+            return "the primary no longer owns slots"
         if primary.running:
-            return f"its primary's server is {primary.server}"
+            return f"the primary's server is {primary.server}"
         if not primary.held:
-            return "its primary's server may start at any moment"
-        if not self.scale.is_ahead(self.me, primary):
-            return f"its primary has as much on its disk ({primary.data.kind}) and can start from that"
+            return "the primary's server may start at any moment"
+        if not self.ranking.is_ahead(self.me, primary):
+            return f"the primary can restart from its disk ({primary.data.kind}), whose data is at least as new"
         return ""
 
-    def others_first(self, down_s: float) -> str:
+    def why_defer(self, down_s: float) -> str:
         """Return which other replica to wait for, or "" if this replica should proceed."""
-        for rival in self._better_candidates():
-            if down_s < self.rules.patience_s(rival):
-                return f"{rival.member} comes before it, and its server is {rival.server}"
+        for other in self._better_candidates():
+            if down_s < self.rules.patience_s(other):
+                return f"{other.member} is a better candidate, and its server is {other.server}"
         silent = ", ".join(map(str, self._silent()))
         in_sync = self.me.data.kind is Kind.LIVE and self.me.synced
         if silent and down_s < (self.rules.silent_s if in_sync else self.rules.absent_s):
-            return f"not heard yet: {silent}"
+            return f"no status yet from {silent}"
         return ""
 
     def promotion(self, forced_s: float | None) -> Promote | Stay:
         """Choose the failover option: `FORCE` first, and `TAKEOVER` if the election cannot be won or has failed."""
-        why = f"nobody is known to have newer data than its own ({self.me.data.kind} at offset {self.me.data.offset})"
-        missed = [*map(str, self._silent()), *(str(rival.member) for rival in self._better_candidates())]
+        why = f"no peer reports newer data than this replica ({self.me.data.kind} at offset {self.me.data.offset})"
+        missed = [*map(str, self._silent()), *(str(other.member) for other in self._better_candidates())]
         if missed:
-            why += f"; not waited for any longer: {', '.join(missed)}"
+            why += f"; timed out waiting for {', '.join(missed)}"
         stale_reason = self._why_slots_stale()
         if not stale_reason and not self._enough_voters():
-            return Promote(How.TAKEOVER, f"{why}; most primaries are down", bool(missed))
+            return Promote(FailoverOption.TAKEOVER, f"{why}; most primaries are down", bool(missed))
         if forced_s is None:
-            return Promote(How.FORCE, why, bool(missed))
+            return Promote(FailoverOption.FORCE, why, bool(missed))
         if forced_s < self.rules.force_s:
-            return Stay("it awaits the votes")
+            return Stay("waiting for the election result")
         if not stale_reason:
-            return Promote(How.TAKEOVER, f"{why}; it wasn't elected in {forced_s:.1f} s", bool(missed))
+            return Promote(FailoverOption.TAKEOVER, f"{why}; not elected within {forced_s:.1f}s", bool(missed))
         if forced_s < self.rules.again_s:
-            return Stay(f"it wasn't elected, and mustn't take over: {stale_reason}")
-        return Promote(How.FORCE, f"{why}; the last election failed", bool(missed))
+            return Stay(f"the election failed, and TAKEOVER is unsafe: {stale_reason}")
+        return Promote(FailoverOption.FORCE, f"{why}; the last election failed", bool(missed))
 
     def _better_candidates(self) -> list[MemberStatus]:
         """Return the other replicas that are better candidates, best first."""
-        own = self.scale.position(self.me)
-        return [rival for rival in self.rivals if self.scale.position(rival) < own and self._has_useful_data(rival)]
+        own = self.ranking.position(self.me)
+        return [
+            other
+            for other in self.other_replicas
+            if self.ranking.position(other) < own and self._has_useful_data(other)
+        ]
 
-    def _has_useful_data(self, rival: MemberStatus) -> bool:
+    def _has_useful_data(self, other: MemberStatus) -> bool:
         """Return whether another replica has data that justifies a takeover."""
         primary = self.primary
-        if primary is None or primary.node_id != self.office.node_id:
-            return self.scale.replica(rival) > NO_DATA_RANK
-        return self.scale.is_ahead(rival, primary)
+        if primary is None or primary.node_id != self.primary_entry.node_id:
+            return self.ranking.replica(other) > NO_DATA_RANK
+        return self.ranking.is_ahead(other, primary)
 
     def _silent(self) -> list[Member]:
         """Return the primary's other replicas whose agents or servers do not answer."""
         reporters = [self.me, *([self.primary] if self.primary else [])]
         followers = {
-            node.member for status in reporters for node in status.followers if node.primary_id == self.office.node_id
+            node.member
+            for status in reporters
+            for node in status.followers
+            if node.primary_id == self.primary_entry.node_id
         }
-        answered = {self.me.member, *self.told}
-        return sorted({member for member in followers if member is not None and member not in answered} | self.mute)
+        answered = {self.me.member, *self.peers}
+        return sorted(
+            {member for member in followers if member is not None and member not in answered} | self.unresponsive
+        )
 
     def _why_slots_stale(self) -> str:
         """Return why this replica's slot map may be stale, or "". With a stale map, `TAKEOVER` could claim too much."""
-        entry, primary = self.office, self.primary
-        if any(newer_owners(entry.node_id, entry.slots, entry.config_epoch, self.told)):
-            return "another node owns some of its primary's slots by now"
+        entry, primary = self.primary_entry, self.primary
+        if any(newer_owners(entry.node_id, entry.slots, entry.config_epoch, self.peers)):
+            return "another node now owns some of the primary's slots"
         if primary is None or primary.node_id != entry.node_id:
             return ""
         if primary.slots != entry.slots or primary.config_epoch > max(entry.config_epoch, self.me.current_epoch):
-            return "its primary knew of other slots than it does"
+            return "the primary's slot map differs from this replica's"
         return ""
 
     def _enough_voters(self) -> bool:
         """Return whether a majority of the primaries may be able to vote, counting all that are not reported down."""
-        by_id = {status.node_id: status for status in self.told.values()}
+        by_id = {status.node_id: status for status in self.peers.values()}
         voters = [owner for owner in self.me.owners if owner.slots]
         down = 0
         for voter in voters:
             status = by_id.get(voter.node_id)
-            replaced = status is None and voter.member in self.told
-            down += replaced or (status is not None and not status.running) or voter.node_id == self.office.node_id
+            replaced = status is None and voter.member in self.peers
+            down += (
+                replaced or (status is not None and not status.running) or voter.node_id == self.primary_entry.node_id
+            )
         return len(voters) - down > len(voters) // 2
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The thread that promotes the local server when `stand_in` decides so.
+# The thread that promotes the local server when `decide_takeover` decides so.
 
-ASK_S = 0.3
+PEER_TIMEOUT_S = 0.3
 """Timeout of a request to the other agents, in seconds."""
 ACT_S = 0.8
 """Maximum age, in seconds, of a status that is acted on.
@@ -235,14 +248,14 @@ ACT_S = 0.8
 It is shorter than `startup_gate.PROMISE_S`, the time for which the primary's agent keeps its server down after
 answering.
 """
-AGAIN_S = 0.1
+RETRY_INTERVAL_S = 0.1
 """Seconds between peer queries while the link to the primary is down."""
 SILENT_S = 5.0
 """Seconds for which a replica still counts as in sync after its link broke, if the primary's agent does not answer.
 
 The primary may still be accepting writes on the other side of a network partition.
 """
-AT_REST_S = 1.0
+IDLE_INTERVAL_S = 1.0
 """Seconds between checks while the link is up or the primary is reported to be running."""
 
 
@@ -274,23 +287,23 @@ class Promotion:
         self._recent = RecentStatusCache[MemberStatus](loads)
         self._last_message = ""
 
-    def hint(self, teller: MemberStatus) -> None:
+    def hint(self, status: MemberStatus) -> None:
         """Trigger a check if a peer reports that its server is held down, because it may be this replica's primary."""
-        if teller.held:
+        if status.held:
             self._hint.set()
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
         """Monitor the replication link until `stopping` is set."""
-        pause_s = AT_REST_S
+        pause_s = IDLE_INTERVAL_S
         while not stopping.is_set():
             beat()
             hinted = self._hint.wait(pause_s)
             self._hint.clear()
-            state = self._watch.look_again(ASK_S) if hinted else self._watch.state
+            state = self._watch.look_again(PEER_TIMEOUT_S) if hinted else self._watch.state
             if state.serving and state.is_replica and not state.link_up and self._evaluate():
-                pause_s = AGAIN_S
+                pause_s = RETRY_INTERVAL_S
             else:
-                pause_s = AT_REST_S
+                pause_s = IDLE_INTERVAL_S
                 self._down_at = self._silent_at = self._forced_at = None
                 self._last_message = ""
 
@@ -303,67 +316,67 @@ class Promotion:
 
     def _evaluate(self) -> bool:
         """Query the peers, decide and act. Return False if the primary is still running."""
-        asked_at = time.monotonic()
+        queried_at = time.monotonic()
         me = self._reporter.or_nothing()
         members = {node.member for node in (*me.owners, *me.followers)}
-        statuses = self._peers.ask([member for member in members if member], ASK_S)
+        statuses = self._peers.ask([member for member in members if member], PEER_TIMEOUT_S)
         primary = next((status for status in statuses.values() if status.node_id == me.primary_id), None)
         if primary is not None and primary.running:
             # The primary is running. If a poll made after its answer still shows the link down, writes are missed.
-            if not self._watch.look_again(ASK_S).link_up:
+            if not self._watch.look_again(PEER_TIMEOUT_S).link_up:
                 self._reporter.missed_some()
             return False
-        self._record_primary_answer(me, statuses, asked_at)
-        down_s = asked_at - (self._down_at or asked_at)
-        forced_s = None if self._forced_at is None else asked_at - self._forced_at
-        self._watch.look_again(ASK_S)
+        self._record_primary_answer(me, statuses, queried_at)
+        down_s = queried_at - (self._down_at or queried_at)
+        forced_s = None if self._forced_at is None else queried_at - self._forced_at
+        self._watch.look_again(PEER_TIMEOUT_S)
         me, rules, with_silent = self._reporter.or_nothing(), self._rules(), self._recent.added_to(statuses)
-        decision = stand_in(me, statuses, down_s, forced_s=forced_s, rules=rules)
+        decision = decide_takeover(me, statuses, down_s, forced_s=forced_s, rules=rules)
         if isinstance(decision, Promote) and len(with_silent) > len(statuses):
-            cautious = stand_in(me, with_silent, down_s, forced_s=forced_s, rules=rules)
+            cautious = decide_takeover(me, with_silent, down_s, forced_s=forced_s, rules=rules)
             decision = cautious if isinstance(cautious, Stay) else decision
         if not isinstance(decision, Promote):
             self._log_once(str(decision))
         else:
-            self._act(decision, asked_at)
+            self._act(decision, queried_at)
         return True
 
-    def _record_primary_answer(self, me: MemberStatus, told: Mapping[Member, MemberStatus], asked_at: float) -> None:
+    def _record_primary_answer(self, me: MemberStatus, peers: Mapping[Member, MemberStatus], queried_at: float) -> None:
         """Record when the primary's agent first answers. After `SILENT_S` of silence, mark this replica out of sync."""
         if self._down_at is not None:
             return
         primary_member = next((owner.member for owner in me.owners if owner.node_id == me.primary_id), None)
-        if primary_member in told or any(status.node_id == me.primary_id for status in told.values()):
-            self._down_at = asked_at
+        if primary_member in peers or any(status.node_id == me.primary_id for status in peers.values()):
+            self._down_at = queried_at
             return
-        self._silent_at = self._silent_at or asked_at
-        if asked_at - self._silent_at > SILENT_S:
+        self._silent_at = self._silent_at or queried_at
+        if queried_at - self._silent_at > SILENT_S:
             self._reporter.missed_some()
 
-    def _act(self, verdict: Promote, asked_at: float) -> None:
+    def _act(self, decision: Promote, queried_at: float) -> None:
         """Send `CLUSTER FAILOVER`, unless the statuses are older than `ACT_S`; the next pass then decides again."""
         try:
             with self._connect() as link:
                 if must_not_take_over(link):
-                    self._log_once("it doesn't stand in for its primary: its server is told not to, as for a pause")
+                    self._log_once("not failing over: cluster-replica-no-failover is enabled, as during a pause")
                     return
-                if time.monotonic() - asked_at >= ACT_S:
+                if time.monotonic() - queried_at >= ACT_S:
                     return
-                self._log.warning("stand-in", str(verdict))
-                if verdict.how is How.FORCE:
+                self._log.warning("failover", str(decision))
+                if decision.how is FailoverOption.FORCE:
                     self._forced_at = time.monotonic()
-                reply = link.ask(("CLUSTER", "FAILOVER", verdict.how.value))[0]
+                reply = link.ask(("CLUSTER", "FAILOVER", decision.how.value))[0]
         except (OSError, MalformedReply) as error:
-            self._log.error("stand-in", f"the own server can't be told: {error}")
+            self._log.error("failover", f"cannot send CLUSTER FAILOVER to the local server: {error}")
             return
         if isinstance(reply, ErrorReply):
-            self._log.error("stand-in", f"the own server refuses: {reply.text}")
+            self._log.error("failover", f"the local server rejected CLUSTER FAILOVER: {reply.text}")
         self._watch.poke()
 
     def _log_once(self, text: str) -> None:
         if text != self._last_message:
             self._last_message = text
-            self._log.info("stand-in", text)
+            self._log.info("failover", text)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -379,9 +392,9 @@ class Promotion:
 # that address matches its primary. It gets the real password as soon as the ID matches. Its replication state is
 # untouched, so it can still resume with a partial sync or be elected.
 
-LOOK_S = 0.2
-REST_S = 1.0
-APART = "the server copies nobody until its primary is seen where it looks for it"
+BLOCKED_INTERVAL_S = 0.2
+CHECK_INTERVAL_S = 1.0
+BLOCKED_MESSAGE = "blocking replication: the node ID at the primary's address is not verified"
 
 
 class Upstream:
@@ -407,16 +420,16 @@ class Upstream:
         self._own: Link | None = None
         self._log = log
 
-    def judge(self, table: str) -> None:
+    def judge(self, nodes_conf: str) -> None:
         """Block or allow replication before a start, given the node table ("" for a new node). Raises OSError."""
-        apart = not self._finds_primary(table)
+        apart = not self._finds_primary(nodes_conf)
         if apart:
-            self._log.info("upstream", APART)
+            self._log.info("upstream", BLOCKED_MESSAGE)
         self._config.keep_apart(apart=apart)
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
         """Call `look` periodically until `stopping` is set."""
-        while not stopping.wait(LOOK_S if self._config.is_apart else REST_S):
+        while not stopping.wait(BLOCKED_INTERVAL_S if self._config.is_apart else CHECK_INTERVAL_S):
             beat()
             self.look()
 
@@ -428,15 +441,15 @@ class Upstream:
                 self._own_link()
         if not state.serving or not (blocked or state.misses_primary):
             return
-        may_copy = self._upstream_is_expected(state)
+        expected = self._upstream_is_expected(state)
         # The check can take seconds. If the server exited meanwhile, `judge` decides before its next start.
-        if may_copy == blocked and self._watch.state.serving:
-            self._set_blocked(apart=not may_copy)
+        if expected == blocked and self._watch.state.serving:
+            self._set_blocked(apart=not expected)
 
-    def _finds_primary(self, table: str) -> bool:
+    def _finds_primary(self, nodes_conf: str) -> bool:
         """Return whether a server with this node table would replicate from the expected node, or not at all."""
         try:
-            me, others = node_table(table)
+            me, others = node_table(nodes_conf)
         except (ValueError, IndexError, KeyError):
             return True  # a new node, or a corrupt table that prevents the start and is reported there
         primary = others.get(me.primary_id)
@@ -466,9 +479,11 @@ class Upstream:
         except (OSError, MalformedReply) as error:
             self._disconnect()
             self._config.keep_apart(apart=not apart)
-            self._log.warning("upstream", f"the own server can't be told with what to sign in: {error}")
+            self._log.warning("upstream", f"cannot set primaryauth on the local server: {error}")
             return
-        self._log.info("upstream", APART if apart else "the server may copy its primary")
+        self._log.info(
+            "upstream", BLOCKED_MESSAGE if apart else "allowing replication: the primary's node ID is verified"
+        )
 
     def _own_link(self) -> Link:
         """Return a persistent connection to the local server.

@@ -21,8 +21,8 @@ from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover import sentinel_client
 from valkeyctl.agent.failover.base import StartAs, Told, Wait
-from valkeyctl.agent.failover.sentinel_client import Failovers, SentinelAddresses, SentinelQuorum
-from valkeyctl.agent.failover.sentinel_rules import StartupState, is_hopeless, may_replace, start_as
+from valkeyctl.agent.failover.sentinel_client import SentinelAddresses, SentinelQuorum, StuckFailovers
+from valkeyctl.agent.failover.sentinel_rules import StartupState, is_failover_stuck, may_replace, start_as
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.monitor import DatasetState, Watch, in_sync, of_dataset
 from valkeyctl.agent.peers import Peers, RecentStatusCache, loads, secure
@@ -32,17 +32,17 @@ from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY, asks_another
 from valkeyctl.kube.desired_state import SentinelConfig
 
 PRIORITY = "replica-priority"
-SOON_S, LATER_S = 0.2, 2.0
-"""Seconds between queries during a change: `SOON_S` at first, and `LATER_S` once it has lasted `LONG_S`."""
-LONG_S = 20.0
-CHECK_S = 10.0
+FAST_POLL_S, SLOW_POLL_S = 0.2, 2.0
+"""Seconds between queries during a change: at first, and once it has lasted `BACKOFF_AFTER_S`."""
+BACKOFF_AFTER_S = 20.0
+STEADY_POLL_S = 10.0
 """Seconds between queries by the primary's agent in the steady state."""
-TOLD_S = 1.0
+REPLY_FRESH_S = 1.0
 """Seconds for which the Sentinels' replies count as fresh."""
-ASK_S = 0.5
-FAVOUR_S = 30.0
+PEER_TIMEOUT_S = 0.5
+PRIORITY_RESET_S = 30.0
 """Seconds after which a `replica-priority` changed for a switchover counts as abandoned and is reset."""
-OLD_S = 30.0
+REPLY_EXPIRY_S = 30.0
 """Seconds for which the Sentinels' last replies are trusted if the local server's state does not match them."""
 
 
@@ -69,15 +69,15 @@ class SentinelMode:
         self._lock = threading.Lock()
         self._addresses = SentinelAddresses(lambda host: secure(parts.environment, host))
         self._quorum = SentinelQuorum()
-        self._failovers = Failovers(self._connect, parts.log)
-        self._asked_at = self._query_started_at = float("-inf")
+        self._failovers = StuckFailovers(self._connect, parts.log)
+        self._queried_at = self._query_started_at = float("-inf")
         """When the last query to the Sentinels finished, and when it started."""
         self._unsettled_since: float | None = None
         self._leaderless_since: float | None = None
         self._deprioritized_since: float | None = None
         self._recent = RecentStatusCache[MemberStatus](loads)
         self._last_message = ""
-        self._led_by: int | None = None
+        self._confirmed_epoch: int | None = None
         self._mounted: tuple[bytes, ...] = ()
         self.troubles: tuple[str, ...] = ()
         """The Sentinel problems that the primary's agent last found; empty on replicas."""
@@ -86,21 +86,21 @@ class SentinelMode:
     def primary(self) -> Member | None:
         """Return the primary that a majority-backed query last reported, or None if that is unknown or stale.
 
-        A report expires after `OLD_S` unless the local server's state still matches it.
+        A report expires after `REPLY_EXPIRY_S` unless the local server's state still matches it.
 
         If the reported primary is an in-sync replica of the local server, a switchover has just happened and this
         returns the local member. The Sentinels notice within a second, and clients need not wait for that.
         """
-        named = self._reported_primary(self._quorum)
-        if named is None or not self._quorum.is_sure:
+        reported = self._reported_primary(self._quorum)
+        if reported is None or not self._quorum.is_sure:
             return None
-        live, own = of_dataset(self._parts.watch.state), self._parts.environment.member
-        if live is not None and named != own and named in in_sync(live, self._parts.known.member_at):
+        server, own = of_dataset(self._parts.watch.state), self._parts.environment.member
+        if server is not None and reported != own and reported in in_sync(server, self._parts.known.member_at):
             return own
-        if live is not None and live.is_primary and self._was_away(live):
+        if server is not None and server.is_primary and self._restarted_since_query(server):
             return None
-        fits = live is not None and self._matches(live, named)
-        return named if fits or time.monotonic() - self._asked_at < OLD_S else None
+        matches = server is not None and self._matches(server, reported)
+        return reported if matches or time.monotonic() - self._queried_at < REPLY_EXPIRY_S else None
 
     def confirms(self, since: float) -> bool:
         """Confirm the local primary as `FailoverMode.confirms` describes.
@@ -114,12 +114,12 @@ class SentinelMode:
             quorum, asked_from = self._quorum, self._query_started_at
         if asked_from < since:
             quorum = self.ask()
-        named = self._parts.known.named_by(quorum)
-        if named is None or named == own:
-            return named == own
+        reported = self._parts.known.named_by(quorum)
+        if reported is None or reported == own:
+            return reported == own
         # Ask the reported primary whether it now follows this server. The local replica list is not proof: a server
         # that was frozen still lists replicas that have left it.
-        status = self._parts.peers.ask([named], ASK_S).get(named)
+        status = self._parts.peers.ask([reported], PEER_TIMEOUT_S).get(reported)
         return status is not None and status.linked and status.upstream == own
 
     @property
@@ -128,13 +128,13 @@ class SentinelMode:
 
         This is False only if they have lost their state. Queries them unless the last replies are fresh.
         """
-        quorum = self._quorum if time.monotonic() - self._asked_at < TOLD_S else self.ask()
+        quorum = self._quorum if time.monotonic() - self._queried_at < REPLY_FRESH_S else self.ask()
         return not quorum.is_blank
 
-    def ask(self, *, by_any: bool = True) -> SentinelQuorum:
+    def ask(self, *, try_previous: bool = True) -> SentinelQuorum:
         """Query the Sentinels now and cache their replies.
 
-        With `by_any`, previous passwords are tried too, because the Sentinels get a new one only from `pulumi up`.
+        `try_previous` also tries previous passwords, because the Sentinels get a new one only from `pulumi up`.
         """
         spec = self._sentinel_spec
         addresses = self._parts.environment.sentinels if spec is None else spec.addresses
@@ -142,23 +142,23 @@ class SentinelMode:
         passwords = self._passwords()
         began_at = time.monotonic()
         quorum = sentinel_client.ask(
-            addresses, self._name, passwords if by_any else passwords[:1], self._addresses, size=size
+            addresses, self._name, passwords if try_previous else passwords[:1], self._addresses, size=size
         )
         with self._lock:
-            self._quorum, self._asked_at, self._query_started_at = quorum, time.monotonic(), began_at
+            self._quorum, self._queried_at, self._query_started_at = quorum, time.monotonic(), began_at
         return quorum
 
     def all_answer(self) -> bool:
         """Return whether every Sentinel in the spec answers and accepts the currently mounted password."""
-        quorum = self.ask(by_any=False)
+        quorum = self.ask(try_previous=False)
         return quorum.size > 0 and len(quorum.words) == quorum.size
 
-    def start_as(self, me: MemberStatus, told: Told, waited_s: float) -> StartAs | Wait:
+    def start_as(self, me: MemberStatus, peers: Told, waited_s: float) -> StartAs | Wait:
         """Query the Sentinels, abort a stuck failover, and apply `sentinel_rules.start_as`."""
-        state = self._startup_state(me, told, waited_s, self.ask())
+        state = self._startup_state(me, peers, waited_s, self.ask())
         if self._sentinel_spec is not None:
             timeout_ms = self._sentinel_spec.failover_timeout_ms
-            self._failovers.end(self._name, state.council, timeout_ms, hopeless=is_hopeless(state))
+            self._failovers.end(self._name, state.quorum, timeout_ms, stuck=is_failover_stuck(state))
         return start_as(state)
 
     def hand_over(self, deadline: float) -> str:
@@ -170,174 +170,184 @@ class SentinelMode:
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
         """Keep the local server's role consistent with the Sentinels until `stopping` is set."""
-        number, pause_s = -1, SOON_S
+        number, pause_s = -1, FAST_POLL_S
         while not stopping.is_set():
             beat()
             state = self._parts.watch.wait(after=number, timeout_s=pause_s)
             number = state.number
-            live = of_dataset(state)
-            if live is None:
+            server = of_dataset(state)
+            if server is None:
                 self._unsettled_since = self._leaderless_since = None
-                pause_s = LATER_S
+                pause_s = SLOW_POLL_S
                 continue
-            pause_s = self._step_as_primary(live) if live.is_primary else self._step_as_replica(live)
-            if stopping.wait(min(pause_s, SOON_S)):
+            pause_s = self._step_as_primary(server) if server.is_primary else self._step_as_replica(server)
+            if stopping.wait(min(pause_s, FAST_POLL_S)):
                 return
 
-    def _step_as_replica(self, live: DatasetState) -> float:
+    def _step_as_replica(self, server: DatasetState) -> float:
         """Run one pass for a replica and return the seconds until the next one."""
         self.troubles = ()
-        if live.linked or not live.is_candidate:
-            self._led_by = None
-        if live.linked and not live.is_candidate:
-            self._allow_promotion("it has copied its primary")
-        elif self._led_by is not None:
+        if server.linked or not server.is_candidate:
+            self._confirmed_epoch = None
+        if server.linked and not server.is_candidate:
+            self._allow_promotion("the replica has synced with its primary")
+        elif self._confirmed_epoch is not None:
             # Otherwise the Sentinels could promote this stale former primary if the new one fails before the sync.
-            self._tell("it was the primary, and has yet to copy its successor", ("CONFIG", "SET", PRIORITY, 0))
-        elif self._is_left_deprioritized(live):
-            self._allow_promotion("the handover for which another one was preferred is over")
-        if self._is_settled(live):
+            self._send(
+                "blocking promotion: this former primary has not synced with the new primary yet",
+                ("CONFIG", "SET", PRIORITY, 0),
+            )
+        elif self._is_left_deprioritized(server):
+            self._allow_promotion("the switchover that changed its priority has ended")
+        if self._is_settled(server):
             self._unsettled_since = self._leaderless_since = None
             self._failovers.forget()
-            return LATER_S
+            return SLOW_POLL_S
         self._unsettled_since = self._unsettled_since or time.monotonic()
-        quorum = self._ask_after(SOON_S)
+        quorum = self._query_if_due(FAST_POLL_S)
         if quorum is not None:
-            self._handle_link_down(live, quorum, self._waited_s)
-        return SOON_S
+            self._handle_link_down(server, quorum, self._waited_s)
+        return FAST_POLL_S
 
-    def _step_as_primary(self, live: DatasetState) -> float:
+    def _step_as_primary(self, server: DatasetState) -> float:
         """Run one pass for a primary and return the seconds until the next one."""
         epoch = self._quorum.epoch  # read first: another thread may store a newer epoch at any time
-        settled = self._is_settled(live)
-        steady = settled and not self._misses_replicas(live)
+        settled = self._is_settled(server)
+        steady = settled and not self._misses_replicas(server)
         self._unsettled_since = None if steady else self._unsettled_since or time.monotonic()
         if settled:
             self._failovers.forget()
-            self._led_by = epoch
-        quorum = self._ask_after(CHECK_S if steady else TOLD_S if settled else SOON_S)
+            self._confirmed_epoch = epoch
+        quorum = self._query_if_due(STEADY_POLL_S if steady else REPLY_FRESH_S if settled else FAST_POLL_S)
         if quorum is not None:
             if settled:
                 self._check(quorum)
             self._demote_if_replaced(quorum)
-        return LATER_S if steady else SOON_S
+        return SLOW_POLL_S if steady else FAST_POLL_S
 
     @property
     def _waited_s(self) -> float:
         """Return the seconds since the steady state ended; 0 in the steady state."""
         return 0.0 if self._unsettled_since is None else time.monotonic() - self._unsettled_since
 
-    def _ask_after(self, pause_s: float) -> SentinelQuorum | None:
-        """Query the Sentinels if the last query is `pause_s` old (`LATER_S` in a long change); else return None."""
-        due_s = pause_s if self._waited_s < LONG_S else LATER_S
-        return self.ask() if time.monotonic() - self._asked_at >= due_s else None
+    def _query_if_due(self, pause_s: float) -> SentinelQuorum | None:
+        """Query the Sentinels if the last query is `pause_s` old (`SLOW_POLL_S` in a long change); else return None."""
+        due_s = pause_s if self._waited_s < BACKOFF_AFTER_S else SLOW_POLL_S
+        return self.ask() if time.monotonic() - self._queried_at >= due_s else None
 
-    def _is_settled(self, live: DatasetState) -> bool:
+    def _is_settled(self, server: DatasetState) -> bool:
         """Return whether the local server's role matches the Sentinels' last replies."""
-        named = self._reported_primary(self._quorum)
-        return self._quorum.is_sure and named is not None and self._matches(live, named)
+        reported = self._reported_primary(self._quorum)
+        return self._quorum.is_sure and reported is not None and self._matches(server, reported)
 
-    def _was_away(self, live: DatasetState) -> bool:
+    def _restarted_since_query(self, server: DatasetState) -> bool:
         """Return whether the server came back after the last query, and so may have been failed over."""
-        return self._asked_at < live.since
+        return self._queried_at < server.since
 
-    def _misses_replicas(self, live: DatasetState) -> bool:
+    def _misses_replicas(self, server: DatasetState) -> bool:
         """Return whether any member is not in sync with the local primary, which may indicate a failover."""
-        return len(in_sync(live, self._parts.known.member_at)) < len(self._parts.known.others)
+        return len(in_sync(server, self._parts.known.member_at)) < len(self._parts.known.others)
 
-    def _matches(self, live: DatasetState, named: Member) -> bool:
-        if live.is_primary:
-            return named == self._parts.environment.member and not self._was_away(live)
-        upstream = live.upstream
-        return live.linked and upstream is not None and self._parts.known.member_at(upstream.host) == named
+    def _matches(self, server: DatasetState, reported: Member) -> bool:
+        if server.is_primary:
+            return reported == self._parts.environment.member and not self._restarted_since_query(server)
+        upstream = server.upstream
+        return server.linked and upstream is not None and self._parts.known.member_at(upstream.host) == reported
 
-    def _handle_link_down(self, live: DatasetState, found: SentinelQuorum, waited_s: float) -> None:
+    def _handle_link_down(self, server: DatasetState, quorum: SentinelQuorum, waited_s: float) -> None:
         """Handle a replica whose link is down: request a failover, repoint it, or promote it if it is the primary."""
-        if live.linked:
+        if server.linked:
             return
-        if live.is_candidate:
-            self._failovers.begin(self._name, found, lambda: self._may_replace(found))
-        elif self._may_replace(found):
-            self._allow_promotion("its primary is away, and nobody is known to have more")
-        if not found.is_sure or found.failing_over:
+        if server.is_candidate:
+            self._failovers.begin(self._name, quorum, lambda: self._may_replace(quorum))
+        elif self._may_replace(quorum):
+            self._allow_promotion("the primary is down, and no peer reports newer data")
+        if not quorum.is_sure or quorum.failing_over:
             return
-        env, upstream = self._parts.environment, live.upstream
-        named = self._reported_primary(found)
-        if named is None or upstream is None:
+        env, upstream = self._parts.environment, server.upstream
+        reported = self._reported_primary(quorum)
+        if reported is None or upstream is None:
             return
-        if named != env.member:
-            if self._parts.known.member_at(upstream.host) != named:
-                self._replicate(named, f"the Sentinels name {named}")
+        if reported != env.member:
+            if self._parts.known.member_at(upstream.host) != reported:
+                self._replicate(reported, f"replicating from {reported}: the Sentinels report it as the primary")
             return
         if upstream != NOBODY:
             # The server was pointed at a member, so either that command or the Sentinels' reply is about to be
             # outdated.
             return
-        decision, with_silent = (start_as(state) for state in self._query_peers(found, waited_s))
+        decision, with_silent = (start_as(state) for state in self._query_peers(quorum, waited_s))
         if isinstance(decision, StartAs) and decision.writable:
             decision = with_silent
         if isinstance(decision, StartAs) and decision.writable:
-            self._tell(decision.why, ("REPLICAOF", "NO", "ONE"), warning=decision.warning)
+            self._send(f"promoting self: {decision.why}", ("REPLICAOF", "NO", "ONE"), warning=decision.warning)
         else:
-            self._log_once(f"it stays a replica of nobody: {decision.why}")
+            self._log_once(f"remaining a replica without a primary: {decision.why}")
 
-    def _may_replace(self, found: SentinelQuorum) -> bool:
+    def _may_replace(self, quorum: SentinelQuorum) -> bool:
         """Query the peers and apply `sentinel_rules.may_replace`."""
-        states, now = self._query_peers(found, 0.0), time.monotonic()
-        if any(status.is_primary for status in states[0].told.values()):
+        states, now = self._query_peers(quorum, 0.0), time.monotonic()
+        if any(status.is_primary for status in states[0].peers.values()):
             self._leaderless_since = None
         else:
             self._leaderless_since = self._leaderless_since or now
         waited_s = now - (self._leaderless_since or now)
         return all(may_replace(replace(state, waited_s=waited_s)) for state in states)
 
-    def _is_left_deprioritized(self, live: DatasetState) -> bool:
-        """Return whether a switchover has left this replica's priority changed for more than `FAVOUR_S`.
+    def _is_left_deprioritized(self, server: DatasetState) -> bool:
+        """Return whether a switchover has left this replica's priority changed for more than `PRIORITY_RESET_S`.
 
         The Sentinels would then prefer another replica even if that one has older data.
         """
-        if live.priority in (0, DEFAULT_PRIORITY):
+        if server.priority in (0, DEFAULT_PRIORITY):
             self._deprioritized_since = None
             return False
         now = time.monotonic()
         self._deprioritized_since = self._deprioritized_since or now
-        return now - self._deprioritized_since > FAVOUR_S
+        return now - self._deprioritized_since > PRIORITY_RESET_S
 
     def _allow_promotion(self, why: str) -> None:
         """Restore the default `replica-priority`, so that the Sentinels may promote the local replica."""
-        self._tell(f"it may be promoted: {why}", ("CONFIG", "SET", PRIORITY, DEFAULT_PRIORITY))
+        self._send(f"allowing promotion: {why}", ("CONFIG", "SET", PRIORITY, DEFAULT_PRIORITY))
 
-    def _demote_if_replaced(self, found: SentinelQuorum) -> None:
+    def _demote_if_replaced(self, quorum: SentinelQuorum) -> None:
         """Demote the local primary if the Sentinels have promoted another member.
 
         This requires a newer config epoch than the one that confirmed the local primary, and the other member must
         report the primary role. A server that was promoted without the Sentinels may otherwise act on a stale reply.
         """
-        named = self._reported_primary(found)
-        if not found.is_sure or named is None or self._led_by is None or found.epoch <= self._led_by:
+        reported = self._reported_primary(quorum)
+        if (
+            not quorum.is_sure
+            or reported is None
+            or self._confirmed_epoch is None
+            or quorum.epoch <= self._confirmed_epoch
+        ):
             return
-        statuses = self._parts.peers.ask([named], ASK_S)
-        if named in statuses and statuses[named].is_primary:
-            self._replicate(named, f"the Sentinels have made {named} the primary")
+        statuses = self._parts.peers.ask([reported], PEER_TIMEOUT_S)
+        if reported in statuses and statuses[reported].is_primary:
+            # Writes that this server accepted since the failover are discarded by its next sync.
+            why = f"demoting self and discarding unreplicated writes: the Sentinels promoted {reported}"
+            self._replicate(reported, why, warning=True)
 
-    def _replicate(self, named: Member, why: str) -> None:
+    def _replicate(self, reported: Member, why: str, *, warning: bool = False) -> None:
         env = self._parts.environment
-        self._tell(why, ("REPLICAOF", env.host_of(named), env.client_port))
+        self._send(why, ("REPLICAOF", env.host_of(reported), env.client_port), warning=warning)
 
-    def _query_peers(self, found: SentinelQuorum, waited_s: float) -> tuple[StartupState, StartupState]:
+    def _query_peers(self, quorum: SentinelQuorum, waited_s: float) -> tuple[StartupState, StartupState]:
         """Query the peers and return two states: with their replies only, and with recently loading peers added."""
-        statuses = self._parts.peers.ask(self._parts.known.others, ASK_S)
-        current = self._startup_state(self._parts.telling.or_nothing(), statuses, waited_s, found)
-        return current, replace(current, told=self._recent.added_to(statuses))
+        statuses = self._parts.peers.ask(self._parts.known.others, PEER_TIMEOUT_S)
+        current = self._startup_state(self._parts.telling.or_nothing(), statuses, waited_s, quorum)
+        return current, replace(current, peers=self._recent.added_to(statuses))
 
-    def _startup_state(self, me: MemberStatus, told: Told, waited_s: float, found: SentinelQuorum) -> StartupState:
+    def _startup_state(self, me: MemberStatus, peers: Told, waited_s: float, quorum: SentinelQuorum) -> StartupState:
         declared = self._parts.known.declared
         timing = {} if self._sentinel_spec is None else {"down_after_s": self._sentinel_spec.down_after_ms / 1000}
         return StartupState(
             me,
-            told,
-            found,
-            self._reported_primary(found),
+            peers,
+            quorum,
+            self._reported_primary(quorum),
             self._parts.known.members,
             formed=declared is not None and declared.formed,
             persistent=declared is not None and declared.persistent,
@@ -365,37 +375,37 @@ class SentinelMode:
         return self._mounted
 
     def _connect(self, at: Address) -> Link:
-        return sentinel_client.signed_in(at, self._passwords(), self._addresses)
+        return sentinel_client.connect(at, self._passwords(), self._addresses)
 
-    def _reported_primary(self, found: SentinelQuorum) -> Member | None:
-        return None if found.named is None else self._parts.known.member_at(found.named.host)
+    def _reported_primary(self, quorum: SentinelQuorum) -> Member | None:
+        return None if quorum.named is None else self._parts.known.member_at(quorum.named.host)
 
-    def _check(self, found: SentinelQuorum) -> None:
-        self.troubles = tuple(self._find_troubles(found)) or tuple(self._find_misdirected(found))
+    def _check(self, quorum: SentinelQuorum) -> None:
+        self.troubles = tuple(self._find_problems(quorum)) or tuple(self._find_misdirected(quorum))
 
-    def _find_troubles(self, found: SentinelQuorum) -> Iterator[str]:
+    def _find_problems(self, quorum: SentinelQuorum) -> Iterator[str]:
         env, declared = self._parts.environment, self._parts.known.declared
         if declared is None or declared.watch is None:
             return
-        replies = {reply.sentinel: reply for reply in found.words}
+        replies = {reply.sentinel: reply for reply in quorum.words}
         for at in declared.watch.addresses:
             reply = replies.get(at)
             if reply is None:
-                yield f"the Sentinel {at} does not answer"
+                yield f"Sentinel {at} does not respond"
             elif reply.named is None:
-                yield f"the Sentinel {at} does not monitor it"
+                yield f"Sentinel {at} does not monitor this instance"
             elif self._parts.known.member_at(reply.named.host) != env.member:
-                yield f"the Sentinel {at} monitors {reply.named}"
+                yield f"Sentinel {at} reports {reply.named} as the primary"
             elif reply.others != len(declared.watch.addresses) - 1:
-                yield f"the Sentinel {at} knows {reply.others} others"
+                yield f"Sentinel {at} knows {reply.others} other Sentinels"
             elif reply.refused:
-                yield f"the Sentinel {at} is refused by a replica or another Sentinel"
+                yield f"Sentinel {at} is rejected by a replica or another Sentinel"
 
-    def _find_misdirected(self, found: SentinelQuorum) -> Iterator[str]:
+    def _find_misdirected(self, quorum: SentinelQuorum) -> Iterator[str]:
         """Yield a message for each Sentinel that is connected to the wrong server for a member."""
         own = self._parts.telling.or_nothing()
-        statuses = {**self._parts.peers.ask(self._parts.known.others, ASK_S), own.member: own}
-        for reply in found.words:
+        statuses = {**self._parts.peers.ask(self._parts.known.others, PEER_TIMEOUT_S), own.member: own}
+        for reply in quorum.words:
             for host, run_id, info_age_ms in reply.runs:
                 status = None if (member := self._parts.known.member_at(host)) is None else statuses.get(member)
                 if (
@@ -403,19 +413,19 @@ class SentinelMode:
                     and status.running
                     and asks_another(run_id, info_age_ms, status.run_id, status.uptime_s)
                 ):
-                    yield f"the Sentinel {reply.sentinel} asks another server than {status.member}"
+                    yield f"Sentinel {reply.sentinel} is connected to the wrong server for {status.member}"
 
-    def _tell(self, why: str, command: Command, *, warning: bool = False) -> None:
+    def _send(self, why: str, command: Command, *, warning: bool = False) -> None:
         what = " ".join(map(str, command))
-        (self._parts.log.warning if warning else self._parts.log.info)("sentinels", f"{why}: {what}")
+        (self._parts.log.warning if warning else self._parts.log.info)("sentinels", f"{why} ({what})")
         try:
             with self._parts.own_server() as link:
                 reply = link.ask(command)[0]
         except (OSError, MalformedReply) as error:
-            self._parts.log.warning("sentinels", f"the own server can't be told: {error}")
+            self._parts.log.warning("sentinels", f"cannot send {command[0]} to the local server: {error}")
             return
         if isinstance(reply, ErrorReply):
-            self._parts.log.error("sentinels", f"the own server refuses: {reply.text}")
+            self._parts.log.error("sentinels", f"the local server rejected {command[0]}: {reply.text}")
         self._parts.watch.poke()
 
     def _log_once(self, text: str) -> None:

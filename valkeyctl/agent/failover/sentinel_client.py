@@ -34,7 +34,7 @@ class SentinelAddresses:
         """Return the cached address of `host`, blocking on DNS if there is none. Raises OSError."""
         return self._resolved.get(host) or self._resolve(host)
 
-    def doubt(self, host: str) -> None:
+    def refresh(self, host: str) -> None:
         """Resolve `host` again after a failed request. The cached address stays if the lookup fails."""
         if host in self._resolving or host not in self._resolved:
             return  # DNS can be very slow, and concurrent lookups do not help
@@ -54,7 +54,7 @@ class SentinelAddresses:
 # ----------------------------------------------------------------------------------------------------------------------
 # Queries to the Sentinels for the current primary. The server's start waits for the result.
 
-ANSWER_S = 1.0
+QUERY_TIMEOUT_S = 1.0
 """Timeout of a request to one Sentinel, in seconds."""
 _UNKNOWN_NAME = "No such master"
 
@@ -99,7 +99,7 @@ class SentinelQuorum:
     size: int = 0
 
     @cached_property
-    def naming(self) -> tuple[SentinelReply, ...]:
+    def monitoring(self) -> tuple[SentinelReply, ...]:
         """Return the replies of the Sentinels that monitor the name."""
         return tuple(reply for reply in self.words if reply.named is not None)
 
@@ -107,7 +107,7 @@ class SentinelQuorum:
     def is_sure(self) -> bool:
         """Return whether a majority monitors the name and answered, so that no newer election can have been missed."""
         size = self.size or 1 + max((reply.others for reply in self.words), default=0)
-        return len(self.naming) >= majority(size)
+        return len(self.monitoring) >= majority(size)
 
     @property
     def is_blank(self) -> bool:
@@ -115,12 +115,12 @@ class SentinelQuorum:
 
         This happens when all Sentinels have lost their state.
         """
-        return not self.naming and 0 < majority(self.size) <= len(self.words) and self.size > 0
+        return not self.monitoring and 0 < majority(self.size) <= len(self.words) and self.size > 0
 
     @property
     def epoch(self) -> int:
         """Return the highest config epoch."""
-        return max((reply.epoch for reply in self.naming), default=0)
+        return max((reply.epoch for reply in self.monitoring), default=0)
 
     @cached_property
     def named(self) -> Address | None:
@@ -129,9 +129,9 @@ class SentinelQuorum:
         The leader of a failover gets the new epoch first, and can still report the old primary with it if the promotion
         happened between two of its replies. Other Sentinels with that epoch therefore take precedence.
         """
-        latest = [reply for reply in self.naming if reply.epoch == self.epoch]
-        named = {reply.named for reply in latest if not reply.failing_over} or {reply.named for reply in latest}
-        return named.pop() if len(named) == 1 else None
+        latest = [reply for reply in self.monitoring if reply.epoch == self.epoch]
+        reported = {reply.named for reply in latest if not reply.failing_over} or {reply.named for reply in latest}
+        return reported.pop() if len(reported) == 1 else None
 
     @property
     def failing_over(self) -> bool:
@@ -141,10 +141,10 @@ class SentinelQuorum:
     @property
     def silent_s(self) -> float:
         """Return the longest time, in seconds, for which a Sentinel has had no valid reply from the primary."""
-        return max((reply.silent_s for reply in self.naming), default=0.0)
+        return max((reply.silent_s for reply in self.monitoring), default=0.0)
 
     @property
-    def calls_it_down(self) -> bool:
+    def primary_down(self) -> bool:
         """Return whether any Sentinel flags the primary as down."""
         return any(reply.down for reply in self.words)
 
@@ -153,33 +153,33 @@ def ask(
     sentinels: Sequence[Address],
     name: str,
     passwords: Sequence[bytes],
-    places: SentinelAddresses,
+    addresses: SentinelAddresses,
     *,
     size: int = 0,
-    timeout_s: float = ANSWER_S,
+    timeout_s: float = QUERY_TIMEOUT_S,
 ) -> SentinelQuorum:
     """Query all Sentinels in parallel about the monitored `name`. Never raises.
 
     Sentinels that fail or exceed `timeout_s` seconds are omitted. Any of `passwords` may be the valid one. `size` is
     the number of Sentinels in the spec, or 0 if unknown.
     """
-    answers: queue.SimpleQueue[SentinelReply | None] = queue.SimpleQueue()
+    results: queue.SimpleQueue[SentinelReply | None] = queue.SimpleQueue()
 
-    def talk(at: Address) -> None:
+    def query(at: Address) -> None:
         reply = None
         with contextlib.suppress(OSError, MalformedReply, ValueError, KeyError):
-            reply = _ask(at, name, passwords, places, timeout_s)
-        answers.put(reply)
+            reply = _query_one(at, name, passwords, addresses, timeout_s)
+        results.put(reply)
         if reply is None:
-            places.doubt(at.host)
+            addresses.refresh(at.host)
 
     for at in sentinels:
         # A DNS lookup can outlast the timeout, in which case its thread is abandoned.
-        threading.Thread(target=talk, args=(at,), name="ask a Sentinel", daemon=True).start()
+        threading.Thread(target=query, args=(at,), name="sentinel-query", daemon=True).start()
     deadline, replies = time.monotonic() + timeout_s, dict[str, SentinelReply]()
     for _ in sentinels:
         try:
-            reply = answers.get(timeout=max(0.0, deadline - time.monotonic()))
+            reply = results.get(timeout=max(0.0, deadline - time.monotonic()))
         except queue.Empty:
             break
         if reply is not None:
@@ -188,16 +188,18 @@ def ask(
     return SentinelQuorum(tuple(sorted(replies.values(), key=lambda reply: str(reply.sentinel))), size)
 
 
-def signed_in(at: Address, passwords: Sequence[bytes], places: SentinelAddresses, timeout_s: float = ANSWER_S) -> Link:
+def connect(
+    at: Address, passwords: Sequence[bytes], addresses: SentinelAddresses, timeout_s: float = QUERY_TIMEOUT_S
+) -> Link:
     """Connect to a Sentinel as `OPERATOR`. Raises MalformedReply or OSError (PermissionError if `AUTH` fails)."""
-    where = (places.of(at.host), at.port)
-    return connected(*where, passwords, timeout_s, user=OPERATOR, secure=places.secure(at.host))
+    where = (addresses.of(at.host), at.port)
+    return connected(*where, passwords, timeout_s, user=OPERATOR, secure=addresses.secure(at.host))
 
 
-def _ask(
-    at: Address, name: str, passwords: Sequence[bytes], places: SentinelAddresses, timeout_s: float
+def _query_one(
+    at: Address, name: str, passwords: Sequence[bytes], addresses: SentinelAddresses, timeout_s: float
 ) -> SentinelReply | None:
-    with signed_in(at, passwords, places, timeout_s) as link:
+    with connect(at, passwords, addresses, timeout_s) as link:
         subcommands = ("MASTER", "REPLICAS", "SENTINELS")
         own_id, primary, *listings = link.ask(("SENTINEL", "MYID"), *(("SENTINEL", what, name) for what in subcommands))
     if not isinstance(own_id, bytes):
@@ -208,10 +210,10 @@ def _ask(
     replicas, others = (
         [_pairs(entry) for entry in entries] if isinstance(entries, list) else [] for entries in listings
     )
-    flags, named = set(fields["flags"].split(",")), named_by(fields, replicas)
+    flags, reported = set(fields["flags"].split(",")), named_by(fields, replicas)
     return SentinelReply(
         at,
-        Address(named["ip"], int(named["port"])),
+        Address(reported["ip"], int(reported["port"])),
         int(fields["config-epoch"]),
         failing_over="failover_in_progress" in flags,
         down=bool(flags & {"s_down", "o_down"}),
@@ -224,10 +226,10 @@ def _ask(
     )
 
 
-def _pairs(told: Reply) -> dict[str, str]:
-    if not isinstance(told, list):
-        raise MalformedReply("a reply of another kind than was asked for")
-    texts = [part.decode(errors="replace") if isinstance(part, bytes) else str(part) for part in told]
+def _pairs(reply: Reply) -> dict[str, str]:
+    if not isinstance(reply, list):
+        raise MalformedReply("expected an array reply")
+    texts = [part.decode(errors="replace") if isinstance(part, bytes) else str(part) for part in reply]
     return dict(zip(texts[::2], texts[1::2], strict=True))
 
 
@@ -239,81 +241,90 @@ def _pairs(told: Reply) -> dict[str, str]:
 # replica just before the replicas return. The Sentinels still decide whether the primary is down and which replica to
 # promote.
 
-HOPELESS_S = 2.0
+STUCK_AFTER_S = 2.0
 """Seconds without any running server after which a failover is aborted.
 
 A replica that was promoted just before it died would have been reported by then.
 """
-SHORT_MS = 1500
-"""The temporary `failover-timeout` that aborts a failover begun `HOPELESS_S` ago.
+ABORT_TIMEOUT_MS = 1500
+"""The temporary `failover-timeout` that aborts a failover begun `STUCK_AFTER_S` ago.
 
 No new failover starts for twice this time, which is long enough to restore the setting.
 """
-NOTICED_S = 0.3
+COMMAND_PAUSE_S = 0.3
 """Seconds for a Sentinel to act on a command. It checks its failover ten times a second."""
 OVERDUE_S = 5.0
 """Seconds in `o_down` after which a failover is overdue. Sentinels that attempt one need at most two seconds."""
 
-SignedIn = Callable[[Address], AbstractContextManager[Link]]
+Connect = Callable[[Address], AbstractContextManager[Link]]
 """A function that connects to a Sentinel as `OPERATOR`. It raises OSError or MalformedReply."""
 
 
-class Failovers:
+class StuckFailovers:
     """The commands that abort a stuck Sentinel failover or start an overdue one. Each method is for a single thread."""
 
-    def __init__(self, signed_in: SignedIn, log: Log, now: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, connect: Connect, log: Log, now: Callable[[], float] = time.monotonic) -> None:
         """Store the dependencies. `now` returns a monotonic time in seconds."""
-        self._signed_in = signed_in
+        self._connect = connect
         self._log = log
         self._now = now
-        self._hopeless_since: float | None = None
+        self._stuck_since: float | None = None
         self._overdue_since: float | None = None
 
-    def end(self, name: str, found: SentinelQuorum, timeout_ms: int, *, hopeless: bool) -> None:
-        """Abort the failover of `name` once `hopeless` has been true for `HOPELESS_S`.
+    def end(self, name: str, quorum: SentinelQuorum, timeout_ms: int, *, stuck: bool) -> None:
+        """Abort the failover of `name` once `stuck` has been true for `STUCK_AFTER_S`.
 
         Briefly lowers `failover-timeout` and then restores it to `timeout_ms`. Call this after every query. Never
         raises.
         """
-        self._hopeless_since = (self._hopeless_since or self._now()) if hopeless else None
-        if self._hopeless_since is None or self._now() - self._hopeless_since < HOPELESS_S:
+        self._stuck_since = (self._stuck_since or self._now()) if stuck else None
+        if self._stuck_since is None or self._now() - self._stuck_since < STUCK_AFTER_S:
             return
-        self._hopeless_since = None
-        for at in (reply.sentinel for reply in found.words if reply.failing_over):
+        self._stuck_since = None
+        for at in (reply.sentinel for reply in quorum.words if reply.failing_over):
             setting = ("SENTINEL", "SET", name, "failover-timeout")
-            self._tell(at, "nobody runs whom it could promote", (*setting, SHORT_MS), (*setting, timeout_ms))
+            self._send(
+                at,
+                "aborting a stuck failover: no server is running",
+                (*setting, ABORT_TIMEOUT_MS),
+                (*setting, timeout_ms),
+            )
 
-    def begin(self, name: str, found: SentinelQuorum, may: Callable[[], bool]) -> None:
+    def begin(self, name: str, quorum: SentinelQuorum, allowed: Callable[[], bool]) -> None:
         """Run `SENTINEL FAILOVER` if the primary has been `o_down` for `OVERDUE_S` without a failover.
 
-        A replica whose primary is down calls this after every query. `may` is checked immediately before the command,
-        because Sentinels flag a primary as down until their next `PING` and know nothing about the data on its disk.
-        Never raises.
+        A replica whose primary is down calls this after every query. `allowed` is checked immediately before the
+        command, because Sentinels flag a primary as down until their next `PING` and know nothing about the data on its
+        disk. Never raises.
         """
-        agreed = [reply.sentinel for reply in found.naming if reply.agreed]
-        due = bool(agreed) and found.is_sure and not found.failing_over
+        agreed = [reply.sentinel for reply in quorum.monitoring if reply.agreed]
+        due = bool(agreed) and quorum.is_sure and not quorum.failing_over
         self._overdue_since = (self._overdue_since or self._now()) if due else None
         if self._overdue_since is None or self._now() - self._overdue_since < OVERDUE_S:
             return
         self._overdue_since = None
-        if not may():
+        if not allowed():
             return
-        self._tell(agreed[0], "the primary is down, and nobody fails over", ("SENTINEL", "FAILOVER", name))
+        self._send(
+            agreed[0],
+            "requesting a failover: the primary is down, and no Sentinel has started one",
+            ("SENTINEL", "FAILOVER", name),
+        )
 
     def forget(self) -> None:
         """Reset the timer of `begin`, because there is a primary again."""
         self._overdue_since = None
 
-    def _tell(self, at: Address, why: str, *commands: Command) -> None:
+    def _send(self, at: Address, why: str, *commands: Command) -> None:
         """Send commands to one Sentinel, pausing between them so that it can act on each. Logs failures."""
-        self._log.info("sentinels", f"{why}; {at} is told {' '.join(map(str, commands[0]))}")
+        self._log.info("sentinels", f"{why} ({' '.join(map(str, commands[0]))} on {at})")
         try:
-            with self._signed_in(at) as link:
+            with self._connect(at) as link:
                 for number, command in enumerate(commands):
                     if number:
-                        time.sleep(NOTICED_S)
+                        time.sleep(COMMAND_PAUSE_S)
                     reply = link.ask(command)[0]
                     if isinstance(reply, ErrorReply):
-                        self._log.warning("sentinels", f"{at} refuses: {reply.text}")
+                        self._log.warning("sentinels", f"Sentinel {at} rejected the command: {reply.text}")
         except (OSError, MalformedReply) as error:
-            self._log.warning("sentinels", f"{at} can't be told: {error}")
+            self._log.warning("sentinels", f"cannot send the command to Sentinel {at}: {error}")

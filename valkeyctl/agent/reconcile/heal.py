@@ -93,7 +93,7 @@ class ReconcileReporter:
         self.completed = progress.done
         log = self.context.runtime.log
         for step in progress.new:
-            (log.warning if step.step_type is TakeOver else log.info)(SOURCE, step.message)
+            (log.warning if step.discards_writes or step.step_type is TakeOver else log.info)(SOURCE, step.message)
             self._events().step(step.message, step.shards)
 
     def write_status(

@@ -23,15 +23,13 @@ from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.plan import Blocked, Done, Plan, Round, together
 from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.replication.apply import converge
-from valkeyctl.dataplane.replication.conditions import report
+from valkeyctl.dataplane.replication.conditions import SentinelReport, report, report_sentinels
 from valkeyctl.dataplane.replication.conditions import together as combined_report
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary, settled_primary
 from valkeyctl.dataplane.replication.model import PATIENCE_S, ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.observe import observe
 from valkeyctl.dataplane.replication.plan import Action, Demote, Promote, Switchover, plan
 from valkeyctl.dataplane.sentinel.apply import converge as reconcile_sentinels
-from valkeyctl.dataplane.sentinel.conditions import SentinelReport
-from valkeyctl.dataplane.sentinel.conditions import report as sentinel_report
 from valkeyctl.dataplane.sentinel.model import OPERATOR, SENTINEL, SentinelSpec, sentinel
 from valkeyctl.dataplane.sentinel.observe import observe as observe_sentinels
 from valkeyctl.dataplane.view import Condition, Phase, Unreachable
@@ -297,7 +295,7 @@ class SentinelReconciler:
         view = observe_sentinels(
             spec, _resolve_sentinels(sentinels), servers, self._sentinel_dialer(), self._server_dialer()
         )
-        return sentinel_report(spec, view)
+        return report_sentinels(spec, view)
 
     def reconcile(
         self,
@@ -332,7 +330,7 @@ class SentinelReconciler:
             may_go_on=may_go_on,
             monitor_as=Credentials(user=SENTINEL, password=self._sentinel_password()),
         )
-        return sentinel_report(spec, view)
+        return report_sentinels(spec, view)
 
     def _spec(
         self,

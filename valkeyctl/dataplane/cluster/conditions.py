@@ -157,7 +157,7 @@ def _members_known(state: ClusterState) -> Condition:
         if g.kind is not Kind.AWAY
     ]
     if unknown or stale:
-        reason = "NotAllKnown" if unknown else "StaleEntries"
+        reason = "DiscoveryPending" if unknown else "StaleEntries"
         return Condition("MembersKnown", Status.FALSE, reason, few([*unknown, *stale]))
     return _unless_missing(state, "MembersKnown", "AllKnown")
 

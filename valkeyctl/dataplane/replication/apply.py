@@ -11,7 +11,7 @@ from valkeyctl.dataplane import errors, reconcile
 from valkeyctl.dataplane.client import Command, Dialer, Session
 from valkeyctl.dataplane.cluster.parse import ROLE, SAY_HOW_FAR, is_primary
 from valkeyctl.dataplane.model import Directory, Endpoint, Member
-from valkeyctl.dataplane.plan import Plan
+from valkeyctl.dataplane.plan import Plan, StepT
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.replication import plan as replication_plan
@@ -33,7 +33,7 @@ COMMANDS_NEEDED: tuple[str, ...] = (
 )
 """The commands that observation and execution use, and so the minimal ACL rules for the operating user."""
 
-HURRY_S, HURRY_EVERY_S = 0.5, 0.005
+ACK_POLL_S, ACK_INTERVAL_S = 0.5, 0.005
 """The duration and interval, in seconds, of the `REPLCONF GETACK` polling during a switchover."""
 
 # Error replies that mean that the step has already taken effect, and so are not failures.
@@ -48,45 +48,55 @@ def apply(step: Action, endpoints: Mapping[Member, Endpoint], dialer: Dialer, *,
 
     Raises `errors.Unreachable`, `errors.Refused` or `errors.ErrorReply`.
     """
-    with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=1) as links:
-        failed = apply_all(links, [step], endpoints)
+    with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=1) as pool:
+        failed = apply_all(pool, [step], endpoints)
     for error in failed.values():
         raise error
 
 
 def apply_all(
-    links: ConnectionPool, todo: Sequence[Action], endpoints: Mapping[Member, Endpoint]
+    pool: ConnectionPool, steps: Sequence[Action], endpoints: Mapping[Member, Endpoint]
 ) -> Mapping[Action, errors.ValkeyctlError]:
-    """Execute steps on all members in parallel. Each member's steps are sent in order, in one round trip.
-
-    Returns the error of each step that failed. A failure does not prevent the other steps.
-    """
-    by_member: dict[Member, list[Action]] = defaultdict(list)
-    failed: dict[Action, errors.ValkeyctlError] = {}
-    for step in todo:
-        if step.member in endpoints:
-            by_member[step.member].append(step)
-        else:
-            failed[step] = errors.ConnectFailed(f"{step.member} has no Pod with an address", where=step.describe())
-
-    def talk(session: Session) -> Mapping[Action, errors.ValkeyctlError]:
-        return _execute(session, by_member[session.endpoint.member])
-
-    for member, result in links.each({member: endpoints[member] for member in by_member}, talk).items():
-        failed.update(dict.fromkeys(by_member[member], result) if isinstance(result, errors.ValkeyctlError) else result)
-    targets = {step.heir for step in todo if isinstance(step, replication_plan.Switchover) and step not in failed}
+    """Execute the steps of one pass, and return the error of each step that failed."""
+    failed = send_steps(pool, steps, endpoints, commands_of=_commands, took_effect=_took_effect)
+    targets = {step.heir for step in steps if isinstance(step, replication_plan.Switchover) and step not in failed}
     # Errors are ignored here, because they only make the switchover slower.
-    links.each({target: endpoints[target] for target in targets if target in endpoints}, _request_acks)
+    pool.each({target: endpoints[target] for target in targets if target in endpoints}, _request_acks)
     return failed
 
 
-def _execute(session: Session, todo: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
-    commands = [(step, command) for step in todo for command in _commands(step, session.endpoint)]
-    replies = session.ask([command for _, command in commands])
-    failed: dict[Action, errors.ValkeyctlError] = {}
-    for (step, _), reply in zip(commands, replies, strict=True):
-        if isinstance(reply, errors.ValkeyctlError) and step not in failed and not _took_effect(step, reply):
-            failed[step] = reply
+def send_steps(
+    pool: ConnectionPool,
+    steps: Sequence[StepT],
+    endpoints: Mapping[Member, Endpoint],
+    *,
+    commands_of: Callable[[StepT, Endpoint], Sequence[Command]],
+    took_effect: Callable[[StepT, Command, errors.ValkeyctlError], bool],
+) -> Mapping[StepT, errors.ValkeyctlError]:
+    """Send steps to all members in parallel. Each member's steps are sent in order, in one round trip.
+
+    Returns the first error of each step that failed. A failure does not prevent the other steps. `took_effect` accepts
+    the error replies that mean that a command is no longer needed.
+    """
+    by_member: dict[Member, list[StepT]] = defaultdict(list)
+    failed: dict[StepT, errors.ValkeyctlError] = {}
+    for step in steps:
+        if step.member in endpoints:
+            by_member[step.member].append(step)
+        else:
+            failed[step] = errors.ConnectFailed(f"{step.member} has no Pod with an IP address", where=step.describe())
+
+    def send(session: Session) -> Mapping[StepT, errors.ValkeyctlError]:
+        endpoint = session.endpoint
+        commands = [(step, command) for step in by_member[endpoint.member] for command in commands_of(step, endpoint)]
+        rejected: dict[StepT, errors.ValkeyctlError] = {}
+        for (step, command), reply in zip(commands, session.ask([command for _, command in commands]), strict=True):
+            if isinstance(reply, errors.ValkeyctlError) and not took_effect(step, command, reply):
+                rejected.setdefault(step, reply)
+        return rejected
+
+    for member, result in pool.each({member: endpoints[member] for member in by_member}, send).items():
+        failed.update(dict.fromkeys(by_member[member], result) if isinstance(result, errors.ValkeyctlError) else result)
     return failed
 
 
@@ -100,28 +110,28 @@ def _commands(step: Action, at: Endpoint) -> list[Command]:
         case replication_plan.Replicate(to=to) | replication_plan.Demote(to=to):
             return [("REPLICAOF", to.host, to.port)]
         case replication_plan.Switchover(to=to):
-            return [failover_to(to, replication_plan.HANDOVER_TIMEOUT_MS)]
+            return [failover_to(to, replication_plan.SWITCHOVER_TIMEOUT_MS)]
         case replication_plan.AbortSwitchover():
             return [("FAILOVER", "ABORT")]
 
 
-def _took_effect(step: Action, reply: errors.ValkeyctlError) -> bool:
+def _took_effect(step: Action, _command: Command, reply: errors.ValkeyctlError) -> bool:
     return any(text in reply.problem for text in _TOOK_EFFECT.get(type(step), ()))
 
 
 def _request_acks(session: Session) -> None:
-    """Make a switchover target acknowledge its offset repeatedly, until it is the primary or `HURRY_S` has passed.
+    """Make a switchover target acknowledge its offset repeatedly, until it is the primary or `ACK_POLL_S` has passed.
 
     A replica acknowledges only once a second by itself, and the primary pauses writes until it does. In measurements,
     this shortened the pause from up to 1 s to 10 ms.
     """
-    deadline = time.monotonic() + HURRY_S
+    deadline = time.monotonic() + ACK_POLL_S
     while time.monotonic() < deadline:
         session.tell(SAY_HOW_FAR)
         role = session.ask([ROLE])[0]
         if not isinstance(role, bytes) or is_primary(role):
             return
-        time.sleep(HURRY_EVERY_S)
+        time.sleep(ACK_INTERVAL_S)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -148,9 +158,9 @@ def converge(
     `directory` supplies the endpoints for the observations, `missing_since` is passed to `MemberTracker`, and `decide`
     is the planner. See `reconcile.run` for the other arguments and the errors.
     """
-    with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=MAX_PARALLEL) as links:
-        tracker = MemberTracker[ServerView](directory, lambda at: ask(links, spec, at), missing_since=missing_since)
-        work = _Work(spec, links, tracker, decide)
+    with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=MAX_PARALLEL) as pool:
+        tracker = MemberTracker[ServerView](directory, lambda at: ask(pool, spec, at), missing_since=missing_since)
+        work = _Work(spec, pool, tracker, decide)
         return reconcile.run(work, deadline_s=deadline_s, progress=progress, may_go_on=may_go_on, settle_s=settle_s)
 
 
@@ -159,8 +169,8 @@ class _Work:
     """The implementation of `reconcile.Work` for a replication group."""
 
     spec: ReplicationSpec
-    links: ConnectionPool
-    lookout: MemberTracker[ServerView]
+    pool: ConnectionPool
+    tracker: MemberTracker[ServerView]
     planner: Decide
 
     @property
@@ -168,13 +178,13 @@ class _Work:
         return self.spec.instance
 
     def look(self) -> ReplicationView:
-        return ReplicationView(self.spec.instance, self.lookout.look())
+        return ReplicationView(self.spec.instance, self.tracker.look())
 
     def decide(self, view: ReplicationView) -> Plan[Action]:
         return self.planner(self.spec, view)
 
-    def carry_out(self, todo: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
-        return apply_all(self.links, todo, self.lookout.endpoints)
+    def carry_out(self, steps: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
+        return apply_all(self.pool, steps, self.tracker.endpoints)
 
     def summarize(self, view: ReplicationView) -> str:
-        return f"{len(view.nodes)} of {len(view.outcomes)} members answer"
+        return f"{len(view.nodes)} of {len(view.outcomes)} members are reachable"

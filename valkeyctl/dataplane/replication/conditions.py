@@ -1,8 +1,8 @@
-"""The phase and conditions of a replication group, alone and combined with those of its Sentinels."""
+"""The phase and conditions of a replication group: of its servers, of its Sentinels, and of both combined."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from valkeyctl.dataplane.cluster.conditions import MemberReport
@@ -11,8 +11,21 @@ from valkeyctl.dataplane.plan import Blocked, Done, Plan
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.plan import Action, plan
-from valkeyctl.dataplane.sentinel.conditions import SentinelReport
-from valkeyctl.dataplane.view import DISKS, Absent, Condition, Phase, Role, Status, disks_written, few, not_ready
+from valkeyctl.dataplane.sentinel import plan as sentinel_plan
+from valkeyctl.dataplane.sentinel.model import SentinelSpec, SentinelsView
+from valkeyctl.dataplane.sentinel.state import SentinelState
+from valkeyctl.dataplane.view import (
+    DISKS,
+    Absent,
+    Condition,
+    Phase,
+    Role,
+    Status,
+    Unreachable,
+    disks_written,
+    few,
+    not_ready,
+)
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The report on the servers, for stack outputs, Events and the status.
@@ -63,32 +76,32 @@ def report(spec: ReplicationSpec, view: ReplicationView) -> ReplicationReport:
     )
 
 
-def _phase(k: ReplicationState, what: Plan[Action], primary: ServerView | None) -> Phase:
-    if not k.nodes:
+def _phase(state: ReplicationState, planned: Plan[Action], primary: ServerView | None) -> Phase:
+    if not state.nodes:
         return Phase.UNREACHABLE
-    if isinstance(what, Done):
+    if isinstance(planned, Done):
         return Phase.READY
-    if isinstance(what, Blocked):
+    if isinstance(planned, Blocked):
         return Phase.FAILED if primary is None else Phase.DEGRADED
     # Not Failed even without a primary, since every failover starts that way. See `DatasetReport.given_up`.
-    return Phase.DEGRADED if k.spec.formed else Phase.INITIALIZING
+    return Phase.DEGRADED if state.spec.formed else Phase.INITIALIZING
 
 
-def _ready(what: Plan[Action]) -> Condition:
-    if isinstance(what, Done):
+def _ready(planned: Plan[Action]) -> Condition:
+    if isinstance(planned, Done):
         return Condition("Ready", Status.TRUE, "AsDeclared")
-    if isinstance(what, Blocked):
-        return Condition("Ready", Status.FALSE, "Blocked", _sentence(what))
-    blocked = f"{_sentence(what.blocked)} " if what.blocked else ""
-    return Condition("Ready", Status.FALSE, "Converging", blocked + few(what.describe()))
+    if isinstance(planned, Blocked):
+        return Condition("Ready", Status.FALSE, "Blocked", _sentence(planned))
+    blocked = f"{_sentence(planned.blocked)} " if planned.blocked else ""
+    return Condition("Ready", Status.FALSE, "Converging", blocked + few(planned.describe()))
 
 
 def _sentence(blocked: Blocked) -> str:
     return f"{blocked.reason}. {blocked.remedy}".rstrip(". ") + "."
 
 
-def _members_present(k: ReplicationState) -> Condition:
-    missing = {member: outcome for member, outcome in k.view.missing.items() if member in k.spec.members}
+def _members_present(state: ReplicationState) -> Condition:
+    missing = {member: outcome for member, outcome in state.view.missing.items() if member in state.spec.members}
     if not missing:
         return Condition("MembersPresent", Status.TRUE, "AllAnswer")
     absent = [str(member) for member, outcome in missing.items() if isinstance(outcome, Absent)]
@@ -100,31 +113,33 @@ def _members_present(k: ReplicationState) -> Condition:
     return Condition("MembersPresent", Status.FALSE, reason, few(parts))
 
 
-def _one_primary(k: ReplicationState, primary: ServerView | None) -> Condition:
-    names = [str(node.member) for node in k.claimants]
+def _one_primary(state: ReplicationState, primary: ServerView | None) -> Condition:
+    names = [str(node.member) for node in state.claimants]
     if len(names) > 1:
-        suffix = f"; {primary.member} stays" if primary else ""
+        suffix = f"; {primary.member} keeps the role" if primary else ""
         return Condition("OnePrimary", Status.FALSE, "SeveralPrimaries", f"{', '.join(names)} are primaries{suffix}")
     if primary is None:
-        status = Status.UNKNOWN if k.view.missing else Status.FALSE
-        message = f"{names[0]} is a primary without the data" if names else "no member that answers is the primary"
+        status = Status.UNKNOWN if state.view.missing else Status.FALSE
+        message = (
+            f"{names[0]} is a primary with missing or stale data" if names else "no reachable member is the primary"
+        )
         return Condition("OnePrimary", status, "NoPrimary", message)
-    if primary.member not in k.spec.members:
-        return Condition("OnePrimary", Status.FALSE, "PrimaryLeaves", f"{primary.member} isn't declared any more")
-    return Condition("OnePrimary", Status.TRUE, "AsDecided")
+    if primary.member not in state.spec.members:
+        return Condition("OnePrimary", Status.FALSE, "PrimaryLeaving", f"{primary.member} is no longer in the spec")
+    return Condition("OnePrimary", Status.TRUE, "SinglePrimary")
 
 
-def _replicas_in_sync(k: ReplicationState, primary: ServerView | None) -> Condition:
+def _replicas_in_sync(state: ReplicationState, primary: ServerView | None) -> Condition:
     behind = [
         f"{member} is not in sync with {primary.member if primary else 'a primary'}"
-        for member, node in k.nodes.items()
-        if node is not primary and member in k.spec.members and not (primary and k.in_sync(node, primary))
+        for member, node in state.nodes.items()
+        if node is not primary and member in state.spec.members and not (primary and state.in_sync(node, primary))
     ]
     if behind:
         return Condition("ReplicasInSync", Status.FALSE, "NotInSync", few(behind))
-    missing = [str(member) for member in k.view.missing if member in k.spec.members]
+    missing = [str(member) for member in state.view.missing if member in state.spec.members]
     if missing:
-        message = f"not known of {', '.join(missing)}"
+        message = f"replication state unknown for {', '.join(missing)}"
         return Condition("ReplicasInSync", Status.UNKNOWN, "MembersMissing", message)
     return Condition("ReplicasInSync", Status.TRUE, "AllInSync")
 
@@ -136,19 +151,19 @@ def _writes_refused(primary: ServerView | None) -> Iterator[Condition]:
     """
     if primary is not None and primary.in_touch == 0:
         message = (
-            f"{primary.member} answers NOREPLICAS to each write, since no replica is in touch with it; "
-            "`minReplicasToWrite: 0` has it take writes alone"
+            f"{primary.member} rejects writes with NOREPLICAS because no replica is connected and current; "
+            "set `minReplicasToWrite: 0` to accept writes without replicas"
         )
-        yield Condition("TakesWrites", Status.FALSE, "NoReplicaInTouch", message)
+        yield Condition("TakesWrites", Status.FALSE, "NotEnoughReplicas", message)
 
 
-def _member(k: ReplicationState, member: Member, primary: ServerView | None) -> MemberReport:
-    outcome = k.view.outcomes[member]
+def _member(state: ReplicationState, member: Member, primary: ServerView | None) -> MemberReport:
+    outcome = state.view.outcomes[member]
     if isinstance(outcome, Absent):
-        return MemberReport(member, pod_name(k.spec.instance, member), "absent")
+        return MemberReport(member, pod_name(state.spec.instance, member), "absent")
     if not isinstance(outcome, ServerView):
         return MemberReport(member, outcome.endpoint.pod, outcome.why.value)
-    in_sync = outcome is primary or (primary is not None and k.in_sync(outcome, primary))
+    in_sync = outcome is primary or (primary is not None and state.in_sync(outcome, primary))
     return MemberReport(
         member,
         outcome.endpoint.pod,
@@ -157,6 +172,139 @@ def _member(k: ReplicationState, member: Member, primary: ServerView | None) -> 
         in_sync=in_sync,
         version=outcome.version,
     )
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The report on the Sentinels.
+
+PRESENT, AGREE, QUORUM = "SentinelsPresent", "SentinelsAgree", "Quorum"
+
+
+@dataclass(frozen=True)
+class SentinelReport:
+    """The health of Sentinel monitoring.
+
+    Attributes:
+        ready: Whether `plan` returns `Done`, in which case all conditions are True.
+        primary: The primary according to the Sentinels and the servers; None while that is uncertain.
+        conditions: `SentinelsPresent`, `SentinelsAgree` and `Quorum`.
+    """
+
+    ready: bool
+    primary: Member | None
+    conditions: tuple[Condition, ...]
+
+    def condition(self, kind: str) -> Condition:
+        """Return the condition of type `kind`. Raises KeyError for an unknown type."""
+        return {condition.type: condition for condition in self.conditions}[kind]
+
+
+def report_sentinels(spec: SentinelSpec, view: SentinelsView) -> SentinelReport:
+    """Derive readiness, the primary and the conditions from an observation. Pure."""
+    state = SentinelState(spec, view)
+    return SentinelReport(
+        ready=isinstance(sentinel_plan.plan(spec, view), Done),
+        primary=state.live.member if state.live else None,
+        conditions=(_sentinels_present(state), _sentinels_agree(state), _quorum(state)),
+    )
+
+
+def _sentinels_present(state: SentinelState) -> Condition:
+    outcomes = [state.view.outcomes[member] for member in state.spec.declared]
+    absent = [str(outcome.member) for outcome in outcomes if isinstance(outcome, Absent)]
+    silent = [outcome.detail for outcome in outcomes if isinstance(outcome, Unreachable)]
+    if not absent and not silent:
+        return Condition(PRESENT, Status.TRUE, "AllAnswer")
+    parts = [f"no running Pod: {', '.join(absent)}"] if absent else []
+    return Condition(PRESENT, Status.FALSE, "PodAbsent" if absent else "NoAnswer", few([*parts, *silent]))
+
+
+def _sentinels_agree(state: SentinelState) -> Condition:
+    if state.failing_over:
+        return Condition(AGREE, Status.FALSE, "FailingOver", f"led by {', '.join(map(str, state.failing_over))}")
+    if state.live is None:
+        return Condition(AGREE, Status.UNKNOWN, "NoPrimary", "the primary cannot be determined")
+    reasons: list[tuple[str, Iterable[str]]] = [
+        (
+            "WrongPrimary",
+            [f"{m} monitors {state.watching[m].address}, not {state.live.member}" for m in state.disagreeing],
+        ),
+        ("NotMonitoring", [f"{m} does not monitor {state.spec.name}" for m in state.not_monitoring]),
+        (
+            "ParametersDiffer",
+            [f"{m} has parameters that differ from the spec" for m in state.agreeing if not _matches_spec(state, m)],
+        ),
+        (
+            "DiscoveryPending",
+            [
+                f"{m} has not discovered {', '.join(lacking)}"
+                for m in state.agreeing
+                if (lacking := state.undiscovered(m))
+            ],
+        ),
+        (
+            "StaleEntries",
+            [
+                f"{m} has stale entries: {', '.join(s)}"
+                for m in state.agreeing
+                if (s := sentinel_plan.stale_entries(state, state.declared[m]))
+            ],
+        ),
+        (
+            "PrimaryDown",
+            [f"{m} cannot reach {state.live.member}" for m in state.agreeing if not state.watching[m].is_healthy],
+        ),
+        (
+            "RejectedByReplica",
+            [f"{m} is rejected by {server}" for m in state.agreeing for server in state.rejected_by(m)],
+        ),
+        (
+            "WrongServer",
+            [
+                f"{m} is connected to the wrong server for {server}"
+                for m in state.watching
+                for server in state.misdirected(m)
+            ],
+        ),
+        ("StaleConfigEpoch", [f"{m} has an older config epoch" for m in state.agreeing if _is_behind(state, m)]),
+    ]
+    for reason, messages in reasons:
+        if texts := list(messages):
+            return Condition(AGREE, Status.FALSE, reason, few(texts))
+    return _unless_missing(state, AGREE, "AllAgree")
+
+
+def _quorum(state: SentinelState) -> Condition:
+    failing = [
+        f"{m}: {state.declared[m].quorum_error or 'no quorum'}"
+        for m in state.watching
+        if not state.declared[m].reaches_quorum
+    ]
+    if failing:
+        return Condition(QUORUM, Status.FALSE, "NoQuorum", few(failing))
+    if not state.watching:
+        return Condition(QUORUM, Status.UNKNOWN, "NotMonitoring", f"no reachable Sentinel monitors {state.spec.name}")
+    return Condition(QUORUM, Status.TRUE, "Reachable")
+
+
+def _matches_spec(state: SentinelState, member: Member) -> bool:
+    monitored = next(entry for watching, entry in state.watching.items() if watching == member)
+    return monitored.parameters == state.spec.parameters and monitored.quorum == state.spec.quorum
+
+
+def _is_behind(state: SentinelState, member: Member) -> bool:
+    return (
+        next(entry for watching, entry in state.watching.items() if watching == member).config_epoch
+        != state.newest_epoch
+    )
+
+
+def _unless_missing(state: SentinelState, kind: str, reason: str) -> Condition:
+    """Return a True condition if every desired Sentinel answered, and an Unknown one otherwise."""
+    missing = [str(member) for member in state.spec.declared if member not in state.declared]
+    if not missing:
+        return Condition(kind, Status.TRUE, reason)
+    return Condition(kind, Status.UNKNOWN, "SentinelsMissing", f"state unknown for {', '.join(missing)}")
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -215,7 +363,7 @@ def together(
     return DatasetReport(phase, (ready, *rest, *others), servers.primary, servers.server_version)
 
 
-def _not_ready(amiss: Sequence[Condition]) -> Condition:
-    if not amiss:
-        return Condition("Ready", Status.FALSE, "Converging", "the Sentinels are yet to learn of each other")
-    return not_ready(amiss)
+def _not_ready(unhealthy: Sequence[Condition]) -> Condition:
+    if not unhealthy:
+        return Condition("Ready", Status.FALSE, "Converging", "the Sentinels have not discovered each other yet")
+    return not_ready(unhealthy)

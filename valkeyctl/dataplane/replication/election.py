@@ -23,11 +23,11 @@ from valkeyctl.dataplane.view import Absent, Role, Unreachable, Why
 
 MOST_LAG_BYTES = 1 << 20
 """The maximum lag, in bytes, of a replica that counts as in sync. It covers only data in flight under load."""
-NEEDS_A_PERSON = frozenset({Why.AUTH_FAILED, Why.RIGHT_MISSING})
+NEEDS_INTERVENTION = frozenset({Why.AUTH_FAILED, Why.RIGHT_MISSING})
 """Failures that need manual intervention: rejected authentication and missing ACL permissions."""
-RESTART_S = 10
+RESTART_MARGIN_S = 10
 """A replica whose link broke at most this many seconds before its primary restarted replicated it to the end."""
-ALIVE = NEEDS_A_PERSON | {Why.ERROR_REPLY}
+ALIVE = NEEDS_INTERVENTION | {Why.ERROR_REPLY}
 """Failures that prove that the server is running, so it may be the primary."""
 
 
@@ -58,7 +58,7 @@ class ReplicationState:
         """The member that each replica is configured to replicate, or None if that address is not a member."""
         return {m: self.view.member_at(n.upstream) for m, n in self.nodes.items() if n.role is Role.REPLICA}
 
-    def above(self, member: Member) -> Sequence[Member]:
+    def upstream_chain(self, member: Member) -> Sequence[Member]:
         """Return the replication chain above a replica: its upstream, that member's upstream, and so on."""
         chain: list[Member] = []
         upstream = self.upstream_of.get(member)
@@ -90,7 +90,7 @@ class ReplicationState:
         return named.pop() if len(named) == 1 else None
 
     @cached_property
-    def reached(self) -> frozenset[Member]:
+    def linked_to(self) -> frozenset[Member]:
         """The unresponsive members to which a replica's link is up. They are alive and may be serving clients."""
         linked = {
             upstream
@@ -100,9 +100,9 @@ class ReplicationState:
         return frozenset(linked & set(self.view.missing))
 
     @cached_property
-    def seen_alive(self) -> frozenset[Member]:
+    def known_alive(self) -> frozenset[Member]:
         """The unresponsive members that are known to be alive: a replica is linked to them, or they sent an error."""
-        return self.reached | {m for m, outcome in self.view.missing.items() if _responds_with_error(outcome)}
+        return self.linked_to | {m for m, outcome in self.view.missing.items() if _responds_with_error(outcome)}
 
     @cached_property
     def may_hold_data(self) -> Sequence[Member]:
@@ -140,7 +140,7 @@ class ReplicationState:
             keys=node.keys,
         )
 
-    def is_outdone(self, primary: ServerView) -> bool:
+    def is_stale(self, primary: ServerView) -> bool:
         """Return whether a primary has had no replica since it started, and some replica has strictly more data.
 
         Such a primary started empty or from an old volume. Replicas that are linked to any primary do not count. For
@@ -151,12 +151,12 @@ class ReplicationState:
             return False
         primaries = {node.member for node in self.claimants}
         return any(
-            self.outdoes(other, primary)
+            self.has_more_data(other, primary)
             for other in self.nodes.values()
             if other.role is Role.REPLICA and not (other.linked and self.upstream_of[other.member] in primaries)
         )
 
-    def outdoes(self, one: ServerView, other: ServerView) -> bool:
+    def has_more_data(self, one: ServerView, other: ServerView) -> bool:
         """Return whether `one` has all of `other`'s data and more. Any data is more than none."""
         if not other.has_data:
             return one.has_data
@@ -164,23 +164,23 @@ class ReplicationState:
 
     def follows_by_name(self, replica: ServerView, primary: ServerView) -> bool:
         """Return whether a replica replicates the primary by its DNS name, which survives a change of Pod IP."""
-        return replica.upstream == name_of(primary)
+        return replica.upstream == dns_address(primary)
 
-    def has_own_log(self, node: ServerView) -> bool:
+    def restarted_from_aof(self, node: ServerView) -> bool:
         """Return whether a server is the former primary, restarted from the AOF of the writes that it accepted.
 
         A server that loads an AOF has its keys, but not its replication offset.
         """
-        return node.has_log and self.lost_its_place(node)
+        return node.has_log and self.restarted_without_offset(node)
 
-    def lost_its_place(self, node: ServerView) -> bool:
+    def restarted_without_offset(self, node: ServerView) -> bool:
         """Return whether a server is the former primary, restarted with data but without a replication offset.
 
         If the data came from an RDB file, the primary had had no replica between its start and that snapshot.
         """
         return node.member == self.incumbent and node.keys > 0 and not node.placed and not node.was_linked
 
-    def followed_to_the_end(self, replica: ServerView, former: ServerView) -> bool:
+    def replicated_until_restart(self, replica: ServerView, former: ServerView) -> bool:
         """Return whether a replica ran continuously and stayed linked until the now restarted former primary stopped.
 
         The result is false if the replica lagged far behind and the former primary has an AOF, which contains the
@@ -193,7 +193,7 @@ class ReplicationState:
         if former.has_log and lag > MOST_LAG_BYTES:
             return False
         cut_off_s = replica.cut_off_s
-        return replica.placed and cut_off_s is not None and cut_off_s <= former.uptime_s + RESTART_S
+        return replica.placed and cut_off_s is not None and cut_off_s <= former.uptime_s + RESTART_MARGIN_S
 
     def in_sync(self, replica: ServerView, primary: ServerView) -> bool:
         """Return whether a replica is linked to this primary and lags by at most `MOST_LAG_BYTES`."""
@@ -206,7 +206,7 @@ class ReplicationState:
         return self.in_sync(replica, primary) and not trouble_of_heir(replica.disk_trouble, primary.disk_trouble)
 
 
-def name_of(node: ServerView) -> Address:
+def dns_address(node: ServerView) -> Address:
     """Return the DNS name and port by which other servers should address this one."""
     return Address(node.endpoint.host, node.endpoint.port)
 
@@ -221,7 +221,7 @@ def _responds_with_error(outcome: Unreachable | Absent) -> bool:
 # A server that reports the primary role was given it deliberately, and normally keeps it. If there is none, the server
 # with the most data is promoted. If that cannot be determined, the user must decide. See ADR 0013.
 
-CONSENT = "or set `allowDataLoss: true` for the instance"
+_ALLOW_DATA_LOSS = "set `allowDataLoss: true` on the instance"
 
 
 @dataclass(frozen=True)
@@ -231,105 +231,107 @@ class Choice:
     Attributes:
         primary: The server that is the primary and remains so.
         heir: The candidate to promote if there is no such server.
-        outdone: Primaries that have no data of their own and must become replicas of `heir` first.
+        stale: Primaries that have no data of their own and must become replicas of `heir` first.
         waits: The (member, description) pairs to wait for before a promotion.
         problem: A decision that only the user can make.
     """
 
     primary: ServerView | None = None
     heir: ServerView | None = None
-    outdone: tuple[ServerView, ...] = ()
+    stale: tuple[ServerView, ...] = ()
     waits: tuple[tuple[Member, str], ...] = ()
     problem: Blocked | None = None
 
 
-def decide_primary(k: ReplicationState) -> Choice:
+def decide_primary(state: ReplicationState) -> Choice:
     """Determine the primary or the candidate for promotion, and what must be resolved first."""
-    with_data = [node for node in k.nodes.values() if node.has_data]
+    with_data = [node for node in state.nodes.values() if node.has_data]
     if not with_data:
-        return _bootstrap(k)
-    outdone = tuple(node for node in k.claimants if k.is_outdone(node))
-    claimants = [node for node in k.claimants if node not in outdone and node.has_data]
+        return _bootstrap(state)
+    stale = tuple(node for node in state.claimants if state.is_stale(node))
+    claimants = [node for node in state.claimants if node not in stale and node.has_data]
     if claimants:
-        return _keep_primary(k, claimants)
-    best = _most_advanced(k, with_data)
+        return _keep_primary(state, claimants)
+    best = _most_advanced(state, with_data)
     if isinstance(best, Blocked):
         return Choice(problem=best)
-    waits, problem = _promotion_blockers(k, best)
-    return Choice(heir=best, outdone=outdone, waits=waits, problem=problem)
+    waits, problem = _promotion_blockers(state, best)
+    return Choice(heir=best, stale=stale, waits=waits, problem=problem)
 
 
-def settled_primary(k: ReplicationState) -> Member | None:
+def settled_primary(state: ReplicationState) -> Member | None:
     """Return the primary if later observations can rely on it, else None.
 
     That is the recorded primary, or a successor once the recorded one is no longer awaited. Before that, the recorded
     primary may be only briefly unresponsive. Afterwards it counts as the former primary, even if it returns with the
     primary role. If the primary is elected externally, only the recorded one is settled.
     """
-    primary, recorded = decide_primary(k).primary, k.spec.last_primary
+    primary, recorded = decide_primary(state).primary, state.spec.last_primary
     if primary is None or recorded is None:
         return None
-    certain = not k.spec.decided_elsewhere and Member(0, recorded) not in k.awaited
+    certain = not state.spec.decided_elsewhere and Member(0, recorded) not in state.awaited
     return primary.member if certain or primary.member.ordinal == recorded else None
 
 
 # --- A primary with data exists ---------------------------------------------------------------------------------------
 
 
-def _keep_primary(k: ReplicationState, claimants: Sequence[ServerView]) -> Choice:
+def _keep_primary(state: ReplicationState, claimants: Sequence[ServerView]) -> Choice:
     """Choose which primary with data remains, or defer to the user or to the external election.
 
     Until that is decided, all of them keep accepting writes, because demoting one would discard its writes.
     """
-    survivor = _surviving_primary(k, claimants)
-    if survivor is not None and k.reached and survivor.member.ordinal != k.spec.last_primary:
+    survivor = _surviving_primary(state, claimants)
+    if survivor is not None and state.linked_to and survivor.member.ordinal != state.spec.last_primary:
         # The unresponsive member may be the real primary and this one a stray, so leave its replicas attached.
-        reason = "it answers; others follow it, so it may be the primary"
-        return Choice(waits=tuple((member, f"{reason} ({_detail(k, member)})") for member in sorted(k.reached)))
+        reason = "it responds, because it has connected replicas and may be the primary"
+        return Choice(
+            waits=tuple((member, f"{reason} ({_detail(state, member)})") for member in sorted(state.linked_to))
+        )
     if survivor is not None:
         return Choice(primary=survivor)
     names = " and ".join(str(node.member) for node in claimants)
-    if k.spec.decided_elsewhere:
-        return Choice(waits=tuple((node.member, f"it is decided who of {names} is the primary") for node in claimants))
+    if state.spec.decided_elsewhere:
+        return Choice(waits=tuple((node.member, f"one of {names} is elected primary") for node in claimants))
     return Choice(
         problem=Blocked(
-            f"{names} are primaries, each with writes that the other has not, and nothing tells which one counts",
-            "Make the one whose writes aren't wanted a replica of the other (REPLICAOF), "
-            f"{CONSENT}: then the one with most keys stays.",
+            f"split brain: {names} are primaries with diverged writes, and none is known to be the elected one",
+            "Run REPLICAOF on the primary whose writes can be discarded, "
+            f"or {_ALLOW_DATA_LOSS} to keep the primary with the most keys.",
             tuple(node.member for node in claimants),
         )
     )
 
 
-def _surviving_primary(k: ReplicationState, claimants: Sequence[ServerView]) -> ServerView | None:
+def _surviving_primary(state: ReplicationState, claimants: Sequence[ServerView]) -> ServerView | None:
     """Return the primary that remains, or None if that cannot be determined.
 
     Prefer the recorded primary, then the one with the most replicas, then one that has all the others' data. The order
     of promotion is no evidence, because a replica that was promoted by hand is also the more recent primary.
     """
-    recorded = [node for node in claimants if node.member.ordinal == k.spec.last_primary]
+    recorded = [node for node in claimants if node.member.ordinal == state.spec.last_primary]
     if len(claimants) == 1 or recorded:
         return (recorded or claimants)[0]
-    if k.spec.decided_elsewhere:
+    if state.spec.decided_elsewhere:
         return None
-    most = max(k.followers(node.member) for node in claimants)
-    followed = [node for node in claimants if k.followers(node.member) == most]
+    most = max(state.followers(node.member) for node in claimants)
+    followed = [node for node in claimants if state.followers(node.member) == most]
     if len(followed) == 1:
         return followed[0]
-    containing = [node for node in claimants if all(_contains(k, node, other) for other in claimants)]
+    containing = [node for node in claimants if all(_contains(state, node, other) for other in claimants)]
     if containing:
-        return failover_target(containing, k.candidate)
-    return least_data_loss(claimants, k.candidate) if k.spec.accept_data_loss else None
+        return failover_target(containing, state.candidate)
+    return least_data_loss(claimants, state.candidate) if state.spec.accept_data_loss else None
 
 
-def _contains(k: ReplicationState, one: ServerView, other: ServerView) -> bool:
-    return one is other or (one.placed and other.placed and k.lineage.contains(one.history, other.history))
+def _contains(state: ReplicationState, one: ServerView, other: ServerView) -> bool:
+    return one is other or (one.placed and other.placed and state.lineage.contains(one.history, other.history))
 
 
 # --- No primary with data exists --------------------------------------------------------------------------------------
 
 
-def _most_advanced(k: ReplicationState, with_data: Sequence[ServerView]) -> ServerView | Blocked:
+def _most_advanced(state: ReplicationState, with_data: Sequence[ServerView]) -> ServerView | Blocked:
     """Return the server with the most data, or Blocked if that cannot be determined.
 
     The former primary's AOF may lack its last two seconds of writes. The order of preference is therefore:
@@ -344,60 +346,63 @@ def _most_advanced(k: ReplicationState, with_data: Sequence[ServerView]) -> Serv
     the two cannot be ranked.
     """
     placed = [node for node in with_data if node.placed]
-    former = [node for node in with_data if k.lost_its_place(node)]
+    former = [node for node in with_data if state.restarted_without_offset(node)]
     if former:
-        if k.spec.full_log and k.has_own_log(former[0]):
+        if state.spec.full_log and state.restarted_from_aof(former[0]):
             return former[0]
-        placed = [node for node in placed if k.followed_to_the_end(node, former[0])]
-        if not placed and k.has_own_log(former[0]):
+        placed = [node for node in placed if state.replicated_until_restart(node, former[0])]
+        if not placed and state.restarted_from_aof(former[0]):
             return former[0]
-    leading = [node for node in placed if not any(k.outdoes(other, node) for other in placed)]
+    leading = [node for node in placed if not any(state.has_more_data(other, node) for other in placed)]
     candidates = leading or with_data
-    if len(candidates) == 1 or (leading and all(_contains(k, a, b) for a in leading for b in leading)):
-        return failover_target(candidates, k.candidate)
-    if leading and (chosen := _newest_history(k, leading)) is not None:
+    if len(candidates) == 1 or (leading and all(_contains(state, a, b) for a in leading for b in leading)):
+        return failover_target(candidates, state.candidate)
+    if leading and (chosen := _newest_history(state, leading)) is not None:
         return chosen
-    if k.spec.accept_data_loss:
-        return least_data_loss(candidates, k.candidate)
+    if state.spec.accept_data_loss:
+        return least_data_loss(candidates, state.candidate)
     key_counts = ", ".join(f"{node.member} ({node.keys} keys)" for node in candidates)
-    missing = " and ".join(map(str, k.may_hold_data))
+    missing = " and ".join(map(str, state.may_hold_data))
     # The missing member is often the former primary, which starts last. Promoting another would lose its writes.
-    advice = f"Wait for {missing}, which may come back with the newest. Otherwise make" if missing else "Make"
+    advice = f"Wait for {missing}, which may return with the newest data. Otherwise, run" if missing else "Run"
     return Blocked(
-        f"there is no primary, and nothing tells whose data is newest: {key_counts}",
-        f"{advice} the one that counts the primary (REPLICAOF NO ONE), {CONSENT}: then it is the one with most keys.",
+        f"there is no primary, and the member with the newest data cannot be determined: {key_counts}",
+        f"{advice} REPLICAOF NO ONE on the member whose data you want to keep, "
+        f"or {_ALLOW_DATA_LOSS} to promote the member with the most keys.",
         tuple(node.member for node in candidates),
     )
 
 
-def _newest_history(k: ReplicationState, foremost: Sequence[ServerView]) -> ServerView | None:
+def _newest_history(state: ReplicationState, leading: Sequence[ServerView]) -> ServerView | None:
     """Choose among diverged histories: the recorded primary's, or else the one that continues all the others.
 
     A server that was promoted from the others' stream became the primary after that stream ended. Writes that the
     former primary accepted later were never replicated, and that promotion already gave them up.
     """
-    recorded = [node for node in foremost if k.spec.last_primary == node.member.ordinal]
-    copies = [node for r in recorded for node in foremost if node.history.replication_id == r.history.replication_id]
+    recorded = [node for node in leading if state.spec.last_primary == node.member.ordinal]
+    copies = [node for r in recorded for node in leading if node.history.replication_id == r.history.replication_id]
     groups = [copies] if copies else []
     groups.append(
         [
             node
-            for node in foremost
+            for node in leading
             if all(
-                k.lineage.continues(node.history, other.history)
+                state.lineage.continues(node.history, other.history)
                 or node.history.replication_id == other.history.replication_id
-                for other in foremost
+                for other in leading
             )
         ]
     )
     for group in groups:
         if group:
-            return failover_target(group, k.candidate)
+            return failover_target(group, state.candidate)
     return None
 
 
-def _promotion_blockers(k: ReplicationState, heir: ServerView) -> tuple[tuple[tuple[Member, str], ...], Blocked | None]:
-    """Return the waits and the problem that prevent promoting `heir`, the best of the responding servers.
+def _promotion_blockers(
+    state: ReplicationState, candidate: ServerView
+) -> tuple[tuple[tuple[Member, str], ...], Blocked | None]:
+    """Return the waits and the problem that prevent promoting `candidate`, the best of the responding servers.
 
     An unresponsive member may have more data, or may be the primary. If the candidate replicated the primary until that
     was gone, or is the former primary with its AOF, it has the primary's data, and unresponsive members get only
@@ -407,63 +412,65 @@ def _promotion_blockers(k: ReplicationState, heir: ServerView) -> tuple[tuple[tu
     then awaited indefinitely, unless the user accepts data loss. That consent covers members that stay away, but not
     members that are still loading their dataset.
     """
-    alive = sorted(k.seen_alive)
-    refused = [member for member in alive if _needs_intervention(k, member)]
+    alive = sorted(state.known_alive)
+    refused = [member for member in alive if _needs_intervention(state, member)]
     if refused:
-        details = "; ".join(_detail(k, member) for member in refused)
+        details = "; ".join(_detail(state, member) for member in refused)
         return (), Blocked(
-            f"there is no primary among those that answer, and one that doesn't may be it: {details}", ""
+            f"no reachable member is the primary, and a member that cannot be queried may be: {details}", ""
         )
     if alive:
-        reason = "it answers; others reach it, so it may be the primary"
-        return tuple((member, f"{reason} ({_detail(k, member)})") for member in alive), None
-    if heir.linked and k.upstream_of.get(heir.member, heir.member) is None:
+        reason = "it responds, because it is running and may be the primary"
+        return tuple((member, f"{reason} ({_detail(state, member)})") for member in alive), None
+    if candidate.linked and state.upstream_of.get(candidate.member, candidate.member) is None:
         return (), Blocked(
-            f"there is no primary, and {heir.member}, which has the most data, replicates {heir.upstream}, which is "
-            "nobody of this instance",
-            f"Make it the primary (REPLICAOF NO ONE on {heir.endpoint.pod}) when it is to leave that one.",
-            (heir.member,),
+            f"there is no primary, and {candidate.member}, which has the most data, replicates "
+            f"{candidate.upstream}, which is not a member of this instance",
+            f"To detach it from that server and promote it, run REPLICAOF NO ONE on {candidate.endpoint.pod}.",
+            (candidate.member,),
         )
-    has_most = heir.was_linked or k.has_own_log(heir)
-    certain = has_most or k.spec.accept_data_loss or not k.spec.formed
-    others = () if has_most else k.loading if certain else k.may_hold_data
-    awaited = sorted({*k.awaited, *others})
-    reason = "it answers, or stays away" if certain else "it answers: its data may be newer than what is there"
-    return tuple((member, f"{reason} ({_detail(k, member)})") for member in awaited), None
+    has_most = candidate.was_linked or state.restarted_from_aof(candidate)
+    certain = has_most or state.spec.accept_data_loss or not state.spec.formed
+    others = () if has_most else state.loading if certain else state.may_hold_data
+    awaited = sorted({*state.awaited, *others})
+    reason = "it responds or times out" if certain else "it responds, because it may have newer data"
+    return tuple((member, f"{reason} ({_detail(state, member)})") for member in awaited), None
 
 
-def _needs_intervention(k: ReplicationState, member: Member) -> bool:
-    outcome = k.view.missing[member]
-    return isinstance(outcome, Unreachable) and outcome.why in NEEDS_A_PERSON
+def _needs_intervention(state: ReplicationState, member: Member) -> bool:
+    outcome = state.view.missing[member]
+    return isinstance(outcome, Unreachable) and outcome.why in NEEDS_INTERVENTION
 
 
-def _detail(k: ReplicationState, member: Member) -> str:
-    outcome = k.view.missing[member]
-    return "it has no running Pod" if isinstance(outcome, Absent) else outcome.detail
+def _detail(state: ReplicationState, member: Member) -> str:
+    outcome = state.view.missing[member]
+    return "no running Pod" if isinstance(outcome, Absent) else outcome.detail
 
 
 # --- No server has data -----------------------------------------------------------------------------------------------
 
 
-def _bootstrap(k: ReplicationState) -> Choice:
+def _bootstrap(state: ReplicationState) -> Choice:
     """Choose the first primary among empty servers, and wait for the unresponsive members that may have data."""
-    if not k.nodes:
+    if not state.nodes:
         return Choice()
-    spec = k.spec
-    blocking = {*k.awaited, *k.seen_alive, *k.loading}
+    spec = state.spec
+    blocking = {*state.awaited, *state.known_alive, *state.loading}
     if spec.formed and not spec.accept_data_loss:
-        blocking |= set(k.may_hold_data)
-    waits = tuple((member, f"it answers: it may hold data ({_detail(k, member)})") for member in sorted(blocking))
+        blocking |= set(state.may_hold_data)
+    waits = tuple(
+        (member, f"it responds, because it may have data ({_detail(state, member)})") for member in sorted(blocking)
+    )
     if not waits and spec.formed and spec.persistent and not spec.empty and not spec.accept_data_loss:
         return Choice(
             problem=Blocked(
-                "the instance has been Ready before, and every disk came back empty: all its data is gone",
-                "Bring its volumes back, or set `allowDataLoss: true` for the instance: then it begins anew, empty.",
+                "all data is lost: the instance was Ready before, but every volume is now empty",
+                f"Restore the PersistentVolumes, or {_ALLOW_DATA_LOSS} to start with an empty dataset.",
             )
         )
     candidate = initial_primary(
-        k.nodes.values(), lambda node: replace(k.candidate(node), replicas=k.followers(node.member))
+        state.nodes.values(), lambda node: replace(state.candidate(node), replicas=state.followers(node.member))
     )
-    if candidate in k.claimants and not waits:
+    if candidate in state.claimants and not waits:
         return Choice(primary=candidate)
-    return Choice(heir=candidate, outdone=() if waits else tuple(k.claimants), waits=waits)
+    return Choice(heir=candidate, stale=() if waits else tuple(state.claimants), waits=waits)

@@ -1,4 +1,7 @@
-"""The spec of a replication group, the records of an observation, and replication ID lineage."""
+"""The desired and the observed state of a replication group, parsed from `INFO`.
+
+Agents import this module at startup, so it must not import anything slow (ADR 0011).
+"""
 
 from __future__ import annotations
 
@@ -6,11 +9,26 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cached_property
-from typing import TypeAlias
+from typing import TYPE_CHECKING, TypeAlias, cast
 
-from valkeyctl.dataplane.info import ListedReplica, Memory
+from valkeyctl.dataplane.info import (
+    ListedReplica,
+    Memory,
+    StillLoading,
+    disk_trouble,
+    is_loading,
+    key_count,
+    listed_replicas,
+    memory_of,
+    parse_info,
+    server_version,
+    writes_log,
+)
 from valkeyctl.dataplane.model import MAX_REPLICAS, Address, Endpoint, Member, member_of_host
 from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable
+
+if TYPE_CHECKING:
+    from valkeyctl.dataplane.client import Command
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The desired state.
@@ -60,10 +78,10 @@ class ReplicationSpec:
         if not 0 <= self.replicas <= MAX_REPLICAS:
             raise ValueError(f"replicas must be 0 to {MAX_REPLICAS}, got {self.replicas}")
         if self.primary is not None and not 0 <= self.primary <= self.replicas:
-            raise ValueError(f"there is no member {Member(0, self.primary)} to be the primary")
+            raise ValueError(f"the preferred primary {Member(0, self.primary)} is not a member")
         for member in self.leaving:
             if member.shard != 0 or member in self.members:
-                raise ValueError(f"{member} can't be leaving: it is declared, or of another shard")
+                raise ValueError(f"{member} cannot be leaving: it is in the spec or belongs to another shard")
 
     @cached_property
     def members(self) -> tuple[Member, ...]:
@@ -92,7 +110,7 @@ class SwitchoverState(StrEnum):
     RUNNING = "running"
 
 
-def failover_to(target: Address, timeout_ms: int) -> tuple[str | int, ...]:
+def failover_to(target: Address, timeout_ms: int) -> Command:
     """Build the `FAILOVER TO` command, which makes a primary swap roles with a replica without losing writes.
 
     `target` must be the address that the primary lists in `INFO replication`. The primary pauses writes until the
@@ -103,6 +121,7 @@ def failover_to(target: Address, timeout_ms: int) -> tuple[str | int, ...]:
 
 def switchover_result(info: Mapping[str, str]) -> bool | None:
     """Return whether `FAILOVER TO` succeeded, from the old primary's `INFO replication`. None if it is not over."""
+    # The role alone is not enough: the old primary reports `slave` early, and reverts if the target fails.
     if "role" not in info or info.get("master_failover_state", "no-failover") != "no-failover":
         return None
     return info["role"] == "slave"
@@ -239,6 +258,88 @@ class ReplicationView:
     @cached_property
     def _endpoints(self) -> Mapping[Member, Endpoint]:
         return {m: o.endpoint for m, o in self.outcomes.items() if not isinstance(o, Absent)}
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The commands that observe a server, and the parsing of their replies.
+#
+# Format: https://valkey.io/commands/info/. Unknown fields are ignored, but replies are not trusted: a malformed one
+# raises ValueError, KeyError or IndexError, which the caller turns into NotUnderstood.
+
+INFO: Command = ("INFO", "server", "replication", "persistence", "keyspace", "cluster")
+ANNOUNCED: Command = ("CONFIG", "GET", "replica-announce-ip")
+LEAST_REPLICAS: Command = ("CONFIG", "GET", "min-replicas-to-write")
+OBSERVATION: tuple[Command, ...] = (INFO, ANNOUNCED)
+#: OBSERVATION plus the memory section, which agents omit because they poll so often.
+FULL_OBSERVATION: tuple[Command, ...] = ((*INFO, "memory"), ANNOUNCED)
+
+_SWITCHOVER_STATES = {
+    "no-failover": SwitchoverState.NONE,
+    "waiting-for-sync": SwitchoverState.WAITING,
+    "failover-in-progress": SwitchoverState.RUNNING,
+}
+_NO_OFFSET = 1
+"""The `slave_repl_offset` of a replica that has no replication offset. A real offset is higher."""
+
+
+def server_view(endpoint: Endpoint, info: object, announced: object) -> ServerView:
+    """Parse one server's replies to OBSERVATION or FULL_OBSERVATION.
+
+    Raises StillLoading if the server is loading, and ValueError, KeyError or IndexError for a malformed reply.
+    """
+    if not isinstance(info, bytes) or not isinstance(announced, list):
+        raise ValueError("unexpected reply type")  # noqa: TRY004  (bad input, not a programming error)
+    fields = parse_info(info)
+    if is_loading(fields):
+        raise StillLoading
+    replica = fields["role"] == "slave"
+    return ServerView(
+        endpoint=endpoint,
+        role=Role.REPLICA if replica else Role.PRIMARY,
+        run_id=fields["run_id"],
+        version=server_version(fields),
+        keys=key_count(fields),
+        history=_history(fields, replica=replica),
+        upstream=Address(fields["master_host"], int(fields["master_port"])) if replica else None,
+        link=ReplicaLink.from_info(fields) if replica else None,
+        replicas=listed_replicas(fields),
+        handover=_SWITCHOVER_STATES[fields.get("master_failover_state", "no-failover")],
+        announces=_text(cast("list[object]", announced)[1]),
+        uptime_s=int(fields.get("uptime_in_seconds", "0")),
+        cut_off_s=_cut_off_s(fields),
+        established=not replica and fields.get("repl_backlog_active", "0") != "0",
+        has_log=fields.get("aof_enabled", "0") != "0",
+        cluster_mode=fields.get("cluster_enabled", "0") != "0",
+        disk_trouble=disk_trouble(fields),
+        writes_log=writes_log(fields),
+        # The field is present only if `min-replicas-to-write` is set.
+        in_touch=int(fields["min_slaves_good_slaves"]) if "min_slaves_good_slaves" in fields else None,
+        memory=memory_of(fields),
+    )
+
+
+def _history(info: Mapping[str, str], *, replica: bool) -> History:
+    offset = int(info["slave_repl_offset"] if replica else info["master_repl_offset"])
+    second = info["master_replid2"]
+    return History(
+        replication_id=info["master_replid"],
+        offset=0 if replica and offset <= _NO_OFFSET else max(0, offset),
+        second_id=second if second.strip("0") else "",
+        # `second_repl_offset` is the first byte that is no longer part of the previous stream.
+        second_end=max(0, int(info["second_repl_offset"]) - 1),
+    )
+
+
+def _cut_off_s(info: Mapping[str, str]) -> int | None:
+    # The field is present only while the link is down. -1 means that it has not been up since the server started.
+    seconds = int(info.get("master_link_down_since_seconds", "-1"))
+    return seconds if seconds >= 0 else None
+
+
+def _text(value: object) -> str:
+    if not isinstance(value, bytes):
+        raise ValueError("the CONFIG GET value is not a string")  # noqa: TRY004  (bad input, not a programming error)
+    return value.decode()
 
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -7,10 +7,17 @@ from dataclasses import replace
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Dialer, Session
+from valkeyctl.dataplane.info import StillLoading
 from valkeyctl.dataplane.model import Endpoint, Member, where
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, disk_trouble_of, outcome_of, patiently
-from valkeyctl.dataplane.replication import parse
-from valkeyctl.dataplane.replication.model import Outcome, ReplicationSpec, ReplicationView, ServerView
+from valkeyctl.dataplane.replication.model import (
+    FULL_OBSERVATION,
+    Outcome,
+    ReplicationSpec,
+    ReplicationView,
+    ServerView,
+    server_view,
+)
 
 
 def observe(
@@ -27,30 +34,30 @@ def observe(
     """
 
     def once() -> ReplicationView:
-        with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=MAX_PARALLEL) as links:
-            return ReplicationView(spec.instance, ask(links, spec, endpoints))
+        with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=MAX_PARALLEL) as pool:
+            return ReplicationView(spec.instance, ask(pool, spec, endpoints))
 
     return patiently(once)
 
 
-def ask(links: ConnectionPool, spec: ReplicationSpec, endpoints: Mapping[Member, Endpoint]) -> Mapping[Member, Outcome]:
+def ask(pool: ConnectionPool, spec: ReplicationSpec, endpoints: Mapping[Member, Endpoint]) -> Mapping[Member, Outcome]:
     """Query every desired or leaving member once over existing connections, and return each one's outcome."""
     wanted = {member: endpoints[member] for member in spec.everybody if member in endpoints}
-    results = links.each(wanted, _ask)
+    results = pool.each(wanted, _query)
     return {member: outcome_of(member, wanted, results) for member in spec.everybody}
 
 
-def _ask(session: Session) -> ServerView:
-    info, announced = session.ask(parse.WHOLE_OBSERVATION)
+def _query(session: Session) -> ServerView:
+    info, announced = session.ask(FULL_OBSERVATION)
     for reply in (info, announced):
         if isinstance(reply, errors.ValkeyctlError):
             raise reply
     try:
-        node = parse.server_view(session.endpoint, info, announced)
-    except parse.StillLoading as e:
+        node = server_view(session.endpoint, info, announced)
+    except StillLoading as e:
         raise errors.Loading("the server is still loading its dataset", where=where(session.endpoint)) from e
     except (ValueError, LookupError) as e:
         raise errors.NotUnderstood(
-            "what answers there doesn't speak like a Valkey server", where=where(session.endpoint)
+            "the reply to INFO or CONFIG GET is not from a Valkey server", where=where(session.endpoint)
         ) from e
     return replace(node, disk_trouble=disk_trouble_of(session, node.disk_trouble))

@@ -4,25 +4,23 @@ from __future__ import annotations
 
 import threading
 import time
-from collections import defaultdict
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
 
 from valkeyctl.dataplane import errors, reconcile
 from valkeyctl.dataplane.client import Command, Credentials, Dialer, Session
 from valkeyctl.dataplane.cluster.parse import SAY_HOW_FAR
-from valkeyctl.dataplane.info import (
-    parse_info,
-)
+from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.model import Directory, Endpoint, Member, where
 from valkeyctl.dataplane.plan import Done, Plan, Round
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.progress import Progress
-from valkeyctl.dataplane.replication.model import failover_to
+from valkeyctl.dataplane.replication.apply import send_steps
+from valkeyctl.dataplane.replication.model import failover_to, switchover_result
 from valkeyctl.dataplane.sentinel import observe, steps
 from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelSpec, SentinelsView, SentinelView, ServerView
-from valkeyctl.dataplane.sentinel.observe import sentinels_over, servers_over
-from valkeyctl.dataplane.sentinel.plan import await_reach, plan
+from valkeyctl.dataplane.sentinel.observe import observe_servers, sentinels_over
+from valkeyctl.dataplane.sentinel.plan import await_reachable_replicas, plan
 from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.sentinel.steps import Action
 
@@ -50,9 +48,9 @@ class SwitchoverRunner:
         self._sentinels = sentinels
         self._servers = servers
 
-    def hand_over(
+    def run(
         self,
-        step: steps.Switchover | steps.Coordinate,
+        step: steps.Switchover | steps.CoordinatedSwitchover,
         sentinels: Mapping[Member, Endpoint],
         servers: Mapping[Member, Endpoint],
     ) -> errors.ValkeyctlError | None:
@@ -67,18 +65,18 @@ class SwitchoverRunner:
         known = {**servers, **sentinels}
         missing = next((member for member in (primary, step.to, leader) if member not in known), None)
         if missing is not None:
-            return errors.ConnectFailed(f"{missing} has no Pod with an address", where=step.describe())
+            return errors.ConnectFailed(f"{missing} has no Pod with an IP address", where=step.describe())
         endpoints = {member: servers[member] for member in (primary, step.to)}
         if isinstance(step, steps.Switchover):
             command = failover_to(step.target, step.timeout_ms)
             error = self._await_switchover(endpoints, primary, step.timeout_ms / 1000 + GRACE_S, command)
-            return error or self._tell(leader, sentinels, ("SENTINEL", "FAILOVER", step.name))
-        error = self._tell(leader, sentinels, ("SENTINEL", "FAILOVER", step.name, "COORDINATED"))
+            return error or self._send_to_sentinel(leader, sentinels, ("SENTINEL", "FAILOVER", step.name))
+        error = self._send_to_sentinel(leader, sentinels, ("SENTINEL", "FAILOVER", step.name, "COORDINATED"))
         if error is None:
             self._await_switchover(endpoints, primary, COORDINATED_S, None)
         return error
 
-    def _tell(
+    def _send_to_sentinel(
         self, leader: Member, sentinels: Mapping[Member, Endpoint], command: Command
     ) -> errors.ValkeyctlError | None:
         reply = self._sentinels.each({leader: sentinels[leader]}, lambda session: session.ask([command])[0])[leader]
@@ -86,35 +84,35 @@ class SwitchoverRunner:
         return reply if refused and isinstance(reply, errors.ValkeyctlError) else None
 
     def _await_switchover(
-        self, at: Mapping[Member, Endpoint], primary: Member, within_s: float, ask: Command | None
+        self, at: Mapping[Member, Endpoint], primary: Member, within_s: float, command: Command | None
     ) -> errors.ValkeyctlError | None:
         finished = threading.Event()
 
-        def talk(session: Session) -> None:
+        def run(session: Session) -> None:
             if session.endpoint.member != primary:
                 _request_acks(session, finished, within_s)
                 return
             try:
-                move(session, within_s, ask)
+                move(session, within_s, command)
             finally:
                 finished.set()
 
-        pool = self._servers.patient(within_s + 1, lane=0 if ask is None else 1)
-        outcome = pool.each(at, talk)[primary]
+        pool = self._servers.patient(within_s + 1, lane=0 if command is None else 1)
+        outcome = pool.each(at, run)[primary]
         return outcome if isinstance(outcome, errors.ValkeyctlError) else None
 
 
-def move(session: Session, within_s: float, ask: Command | None) -> None:
-    """Send the `FAILOVER` command `ask` to a primary, and wait up to `within_s` seconds until it is a replica.
+def move(session: Session, within_s: float, command: Command | None) -> None:
+    """Send the `FAILOVER` command `command` to a primary, and wait up to `within_s` seconds until it is a replica.
 
-    If `ask` is None, only wait for a switchover that a Sentinel started.
+    If `command` is None, only wait for a switchover that a Sentinel started.
 
     Raises:
         errors.ErrorReply: The server rejected the command or aborted the switchover.
         errors.NoAnswer: The switchover neither completed nor was aborted in time.
     """
-    if ask is not None:
-        result = session.ask([ask])[0]
+    if command is not None:
+        result = session.ask([command])[0]
         # An interrupted run may already have started or completed this switchover.
         if isinstance(result, errors.ValkeyctlError) and not any(
             text in result.problem for text in ("already in progress", "not valid when server is a replica")
@@ -125,32 +123,32 @@ def move(session: Session, within_s: float, ask: Command | None) -> None:
         reply = session.ask([observe.ROLE])[0]
         if isinstance(reply, errors.ValkeyctlError):
             raise reply
-        info = parse_info(reply) if isinstance(reply, bytes) else {}
-        # The role alone is not enough: the old primary reports `slave` early, and reverts if the target fails.
-        settled = info.get("master_failover_state", "no-failover") == "no-failover"
-        if settled and info.get("role") == "slave":
+        switched = switchover_result(parse_info(reply) if isinstance(reply, bytes) else {})
+        if switched:
             return
-        if settled and ask is not None:
+        if switched is False and command is not None:
             raise errors.ErrorReply(
-                "the handover was given up by the server, which stays the primary: the replica didn't have all writes "
-                "in time",
+                "the server aborted the switchover and remains the primary",
                 where=where(session.endpoint),
+                cause="the replica did not catch up before the FAILOVER timeout",
             )
         time.sleep(_POLL_S)
-    raise errors.NoAnswer("the handover neither took place nor was given up", where=where(session.endpoint))
+    raise errors.NoAnswer("the switchover neither completed nor aborted in time", where=where(session.endpoint))
 
 
-def _request_acks(session: Session, over: threading.Event, within_s: float) -> None:
-    """Make the replica acknowledge its offset repeatedly, instead of once a second, until `over` is set.
+def _request_acks(session: Session, finished: threading.Event, within_s: float) -> None:
+    """Make the replica acknowledge its offset repeatedly, instead of once a second, until `finished` is set.
 
     Always raises at the end so that the pool discards the connection: the command has no reply on success, so an unread
     error reply could be mistaken for the reply to a later command.
     """
     deadline = time.monotonic() + within_s
-    while not over.is_set() and time.monotonic() < deadline:
+    while not finished.is_set() and time.monotonic() < deadline:
         session.tell(SAY_HOW_FAR)
-        over.wait(_POLL_S)
-    raise errors.ConnectFailed("this link was for one purpose", where=where(session.endpoint))
+        finished.wait(_POLL_S)
+    raise errors.ConnectFailed(
+        "discarding the connection that was used for REPLCONF GETACK", where=where(session.endpoint)
+    )
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -166,7 +164,7 @@ _TOOK_EFFECT: Mapping[type[Action], tuple[str, ...]] = {
     steps.Remove: ("No such master",),
     steps.Drop: ("No such master",),
     steps.StandDown: ("No such master",),
-    steps.Follow: ("INPROG",),
+    steps.FollowPrimary: ("INPROG",),
 }
 
 
@@ -182,7 +180,7 @@ class StepExecutor:
 
     def carry_out(
         self,
-        todo: Sequence[Action],
+        actions: Sequence[Action],
         sentinels: Mapping[Member, Endpoint],
         servers: Mapping[Member, Endpoint],
     ) -> Failures:
@@ -191,51 +189,28 @@ class StepExecutor:
         The Sentinels' steps run first, then the servers': in parallel across targets, and in order for each target.
         Switchovers run last, one at a time, so that no other step waits for them.
         """
-        handovers = [step for step in todo if isinstance(step, steps.Switchover | steps.Coordinate)]
-        others = [step for step in todo if not isinstance(step, steps.Switchover | steps.Coordinate)]
+        switchovers = [step for step in actions if isinstance(step, steps.Switchover | steps.CoordinatedSwitchover)]
+        others = [step for step in actions if not isinstance(step, steps.Switchover | steps.CoordinatedSwitchover)]
         at_sentinels = [step for step in others if isinstance(step.member, Sentinel)]
         at_servers = [step for step in others if not isinstance(step.member, Sentinel)]
         failed = {
-            **self._run_parallel(self._sentinels, at_sentinels, sentinels),
-            **self._run_parallel(self._servers, at_servers, servers),
+            **self._send(self._sentinels, at_sentinels, sentinels),
+            **self._send(self._servers, at_servers, servers),
         }
-        for step in handovers:
-            error = self._switchovers.hand_over(step, sentinels, servers)
+        for step in switchovers:
+            error = self._switchovers.run(step, sentinels, servers)
             failed.update({step: error} if error is not None else {})
         return failed
 
-    def _run_parallel(
-        self, links: ConnectionPool, todo: Sequence[Action], endpoints: Mapping[Member, Endpoint]
-    ) -> Failures:
-        by_member: dict[Member, list[Action]] = defaultdict(list)
-        failed: dict[Action, errors.ValkeyctlError] = {}
-        for step in todo:
-            if step.member in endpoints:
-                by_member[step.member].append(step)
-            else:
-                failed[step] = errors.ConnectFailed(f"{step.member} has no Pod with an address", where=step.describe())
-
-        def talk(session: Session) -> Failures:
-            return self._run_on_session(session, by_member[session.endpoint.member])
-
-        for member, result in links.each({member: endpoints[member] for member in by_member}, talk).items():
-            failed.update(
-                dict.fromkeys(by_member[member], result) if isinstance(result, errors.ValkeyctlError) else result
-            )
-        return failed
-
-    def _run_on_session(self, session: Session, todo: Sequence[Action]) -> Failures:
-        commands = [(step, command) for step in todo for command in commands_of(step, self._monitor_as)]
-        replies = session.ask([command for _, command in commands])
-        failed: dict[Action, errors.ValkeyctlError] = {}
-        for (step, command), reply in zip(commands, replies, strict=True):
-            if (
-                isinstance(reply, errors.ValkeyctlError)
-                and step not in failed
-                and not _took_effect(step, command, reply)
-            ):
-                failed[step] = _translate_error(reply)
-        return failed
+    def _send(self, pool: ConnectionPool, actions: Sequence[Action], endpoints: Mapping[Member, Endpoint]) -> Failures:
+        failed = send_steps(
+            pool,
+            actions,
+            endpoints,
+            commands_of=lambda step, _: commands_of(step, self._monitor_as),
+            took_effect=_took_effect,
+        )
+        return {step: _translate_error(error) for step, error in failed.items()}
 
 
 def commands_of(step: Action, monitor_as: Credentials) -> list[Command]:  # noqa: PLR0911  (one return per step)
@@ -260,12 +235,12 @@ def commands_of(step: Action, monitor_as: Credentials) -> list[Command]:  # noqa
             return [("SENTINEL", "RESET", name)]
         case steps.SetPriority(priority=priority):
             return [("CONFIG", "SET", "replica-priority", priority)]
-        case steps.AskServers(every_ms=every_ms):
-            return [observe.ask_servers_every(every_ms)]
-        case steps.Follow(name=name):
+        case steps.SetInfoPeriod(period_ms=period_ms):
+            return [observe.set_info_period_command(period_ms)]
+        case steps.FollowPrimary(name=name):
             return [("SENTINEL", "FAILOVER", name)]
-        case steps.Switchover() | steps.Coordinate():
-            raise AssertionError("a handover goes on between servers and a Sentinel, and is no command to one")
+        case steps.Switchover() | steps.CoordinatedSwitchover():
+            raise AssertionError("switchover steps must be run by SwitchoverRunner")
 
 
 def _monitor(step: steps.Monitor, monitor_as: Credentials) -> list[Command]:
@@ -298,9 +273,9 @@ def _translate_error(reply: errors.ValkeyctlError) -> errors.ValkeyctlError:
     if "Invalid IP address or hostname" not in reply.problem:
         return reply
     return errors.ConnectFailed(
-        "it doesn't find the primary's name",
+        "the Sentinel cannot resolve the primary's hostname",
         where=reply.where,
-        remedy="See that DNS has the name, and that the Sentinel is started with `sentinel resolve-hostnames yes`.",
+        remedy="Check that the name resolves in DNS and that the Sentinel has `sentinel resolve-hostnames yes`.",
     )
 
 
@@ -313,7 +288,7 @@ def _took_effect(step: Action, command: Command, reply: errors.ValkeyctlError) -
 # ----------------------------------------------------------------------------------------------------------------------
 # The reconcile loop of Sentinel monitoring: observe, plan, execute, repeat.
 
-NOBODY = Credentials()
+NO_CREDENTIALS = Credentials()
 
 
 class SentinelWork:
@@ -325,7 +300,7 @@ class SentinelWork:
         sentinels: Directory,
         servers: Directory,
         links: tuple[ConnectionPool, ConnectionPool],
-        monitor_as: Credentials = NOBODY,
+        monitor_as: Credentials = NO_CREDENTIALS,
     ) -> None:
         """Set up observation and execution.
 
@@ -336,7 +311,7 @@ class SentinelWork:
         to_sentinels, to_servers = links
         self._executor = StepExecutor(to_sentinels, to_servers, monitor_as)
         self._sentinels = MemberTracker[SentinelView](sentinels, lambda at: sentinels_over(to_sentinels, spec, at))
-        self._servers = MemberTracker[ServerView](servers, lambda at: servers_over(to_servers, spec, at))
+        self._servers = MemberTracker[ServerView](servers, lambda at: observe_servers(to_servers, spec, at))
 
     @property
     def name(self) -> str:
@@ -350,16 +325,16 @@ class SentinelWork:
     def decide(self, view: SentinelsView) -> Plan[Action]:
         """Plan the next pass. The result is `Done` only once every Sentinel also reaches every replica."""
         result = plan(self.spec, view)
-        waits = tuple(await_reach(SentinelState(self.spec, view))) if isinstance(result, Done) else ()
+        waits = tuple(await_reachable_replicas(SentinelState(self.spec, view))) if isinstance(result, Done) else ()
         return Round((), waits) if waits else result
 
-    def carry_out(self, todo: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
+    def carry_out(self, actions: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
         """Run the steps and return the error of each one that failed."""
-        return self._executor.carry_out(todo, self._sentinels.endpoints, self._servers.endpoints)
+        return self._executor.carry_out(actions, self._sentinels.endpoints, self._servers.endpoints)
 
     def summarize(self, view: SentinelsView) -> str:
         """Return a progress message with the number of Sentinels that answered."""
-        return f"{len(view.sentinels)} of {len(view.outcomes)} Sentinels answer"
+        return f"{len(view.sentinels)} of {len(view.outcomes)} Sentinels are reachable"
 
 
 @contextmanager
@@ -370,7 +345,7 @@ def working(
     sentinel_dialer: Dialer,
     server_dialer: Dialer,
     *,
-    monitor_as: Credentials = NOBODY,
+    monitor_as: Credentials = NO_CREDENTIALS,
     timeout_s: float = TIMEOUT_S,
     max_parallel: int = MAX_PARALLEL,
 ) -> Generator[SentinelWork]:
@@ -392,7 +367,7 @@ def converge(
     deadline_s: float,
     progress: Callable[[Progress], None],
     may_go_on: Callable[[], None],
-    monitor_as: Credentials = NOBODY,
+    monitor_as: Credentials = NO_CREDENTIALS,
     timeout_s: float = TIMEOUT_S,
     max_parallel: int = MAX_PARALLEL,
 ) -> SentinelsView:

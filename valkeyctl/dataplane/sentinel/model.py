@@ -20,46 +20,46 @@ PROMOTED = ("reconf_slaves", "update_config")
 """The `failover-state` values in which the replica has already been promoted."""
 
 
-def named_by(told: Mapping[str, str], replicas: Sequence[Mapping[str, str]]) -> Mapping[str, str]:
-    """Return the primary's entry, given the replies to `SENTINEL MASTER` (`told`) and `SENTINEL REPLICAS`.
+def named_by(entry: Mapping[str, str], replicas: Sequence[Mapping[str, str]]) -> Mapping[str, str]:
+    """Return the primary's entry, given the replies to `SENTINEL MASTER` (`entry`) and `SENTINEL REPLICAS`.
 
     The leader of a failover keeps listing the old primary, with the new epoch, until all replicas are reconfigured. It
     already gives the promoted replica to clients and other Sentinels, and so does this function.
     """
-    state = told.get("failover-state", "")
+    state = entry.get("failover-state", "")
     promoted = (replica for replica in replicas if state in PROMOTED and "promoted" in replica["flags"].split(","))
-    return next(promoted, told)
+    return next(promoted, entry)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Detection of Sentinel connections that are broken and do not recover by themselves.
 
 #: Sentinels send `PING` every second, so a peer with no reply for longer than this is not responding.
-REFUSAL_SILENT_MS = 2_500
+PING_TIMEOUT_MS = 2_500
 #: Tolerance, in seconds, when comparing a time reported by a Sentinel with one reported by a server.
-APART_S = 2.0
+UPTIME_TOLERANCE_S = 2.0
 
 
-def is_refused(told: Mapping[str, str]) -> bool:
-    """Return whether the server or Sentinel in the entry `told` answers this Sentinel only with errors.
+def is_refused(entry: Mapping[str, str]) -> bool:
+    """Return whether the server or Sentinel in the entry `entry` answers this Sentinel only with errors.
 
     The Sentinel authenticated before its credentials were valid there, or connected to another Pod that briefly had the
     address. It never recovers, because it reconnects only to a peer that stops responding.
     """
-    down = "s_down" in told["flags"].split(",")
-    return down and int(told["last-ping-reply"]) <= REFUSAL_SILENT_MS < int(told["last-ok-ping-reply"])
+    down = "s_down" in entry["flags"].split(",")
+    return down and int(entry["last-ping-reply"]) <= PING_TIMEOUT_MS < int(entry["last-ok-ping-reply"])
 
 
-def asks_another(run_id: str, told_ms: int, own_run_id: str, uptime_s: int) -> bool:
+def asks_another(run_id: str, info_age_ms: int, own_run_id: str, uptime_s: int) -> bool:
     """Return whether a Sentinel's connection for a server leads to a different server.
 
-    That is the case if the `run_id` that it received `told_ms` milliseconds ago differs from the server's `own_run_id`,
-    although the server has been up for longer (`uptime_s`).
+    That is the case if the `run_id` that it received `info_age_ms` milliseconds ago differs from the server's
+    `own_run_id`, although the server has been up for longer (`uptime_s`).
 
     The Sentinel connected to a Pod that briefly had the address and accepts the same credentials: another member, or a
     server of another instance that shares the Sentinels. That Pod keeps responding, so the Sentinel never reconnects.
     """
-    return run_id not in ("", own_run_id) and told_ms / 1000 + APART_S < uptime_s
+    return run_id not in ("", own_run_id) and info_age_ms / 1000 + UPTIME_TOLERANCE_S < uptime_s
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -231,7 +231,7 @@ class SentinelSpec:
         leaving: The Sentinels that still exist but are being scaled in.
         wanted: The member that should be the primary; None leaves the role where it is.
         priorities: The members' `replica-priority` values that differ from the default.
-        handover_timeout_ms: Milliseconds for which `FAILOVER TO` may pause writes before the old primary resumes.
+        switchover_timeout_ms: Milliseconds for which `FAILOVER TO` may pause writes before the old primary resumes.
 
     Raises:
         ValueError: A field is out of range or inconsistent with another.
@@ -250,11 +250,11 @@ class SentinelSpec:
     leaving: tuple[Sentinel, ...] = ()
     wanted: Member | None = None
     priorities: Mapping[Member, int] = field(default_factory=dict[Member, int], hash=False)
-    handover_timeout_ms: int = 2_000
+    switchover_timeout_ms: int = 2_000
 
     def __post_init__(self) -> None:
         if not _NAME.fullmatch(self.name):
-            raise ValueError(f"{self.name!r} can't be a monitored name: letters, digits, '.', '_' and '-' only")
+            raise ValueError(f"invalid monitored name {self.name!r}: use only letters, digits, '.', '_' and '-'")
         if not self.servers:
             raise ValueError("there are no servers to monitor")
         if self.sentinels < 1:
@@ -264,16 +264,16 @@ class SentinelSpec:
         if self.quorum < majority(self.sentinels) and not self.any_quorum:
             raise ValueError(f"the quorum must be at least {majority(self.sentinels)} of {self.sentinels} Sentinels")
         if min(self.parameters.down_after_ms, self.parameters.failover_timeout_ms, self.parameters.parallel_syncs) < 1:
-            raise ValueError(f"the parameters must be at least 1 each, got {self.parameters}")
+            raise ValueError(f"each parameter must be at least 1, got {self.parameters}")
         for member in (self.primary, self.wanted, *self.priorities):
             if member is not None and member not in self.servers:
-                raise ValueError(f"{member} is no declared server")
+                raise ValueError(f"{member} is not a server in the spec")
         if any(ordinal.ordinal < self.sentinels for ordinal in self.leaving):
-            raise ValueError("a Sentinel can't be declared and leaving")
+            raise ValueError("a Sentinel cannot be both in the spec and leaving")
         if any(not _ID.fullmatch(declared) for declared in self.ids.values()):
-            raise ValueError("a Sentinel's id has 40 hexadecimal digits")
+            raise ValueError("a Sentinel ID must have 40 hexadecimal digits")
         if len(set(self.ids.values())) < len(self.ids):
-            raise ValueError("two Sentinels can't have the same id")
+            raise ValueError("Sentinel IDs must be unique")
 
     @cached_property
     def declared(self) -> tuple[Sentinel, ...]:
@@ -315,13 +315,13 @@ class Monitored:
         address: The primary that the Sentinel reports.
         config_epoch: If two Sentinels report different primaries, the higher epoch is newer.
         down: Whether the primary is flagged `s_down`.
-        agreed_down: Whether the primary is flagged `o_down`.
+        objectively_down: Whether the primary is flagged `o_down`.
         linked: Whether the connections to the primary are open. They may be new and about to be rejected.
-        answered_ms: Milliseconds since the last valid reply to `PING`, which is sent every second.
+        ping_age_ms: Milliseconds since the last valid reply to `PING`, which is sent every second.
         failing_over: Whether this Sentinel is leading a failover.
         failover_state: The `failover-state` of that failover, or "".
         run_id: The run ID from the primary's last `INFO` reply; "" before the first.
-        told_ms: The age of that reply, in milliseconds.
+        info_age_ms: The age of that reply, in milliseconds.
     """
 
     address: Address
@@ -329,23 +329,23 @@ class Monitored:
     config_epoch: int
     parameters: Parameters
     down: bool = False
-    agreed_down: bool = False
+    objectively_down: bool = False
     linked: bool = True
-    answered_ms: int = 0
+    ping_age_ms: int = 0
     failing_over: bool = False
     failover_state: str = ""
     run_id: str = ""
-    told_ms: int = 0
+    info_age_ms: int = 0
 
     @property
     def is_reached(self) -> bool:
         """Return whether the Sentinel is connected to the primary and gets valid replies."""
-        return self.linked and not self.down and self.answered_ms <= SILENT_MS
+        return self.linked and not self.down and self.ping_age_ms <= SILENT_MS
 
     @property
-    def is_calm(self) -> bool:
+    def is_healthy(self) -> bool:
         """Return whether the Sentinel reaches the primary, and sees neither `o_down` nor a failover."""
-        return self.is_reached and not (self.agreed_down or self.failing_over)
+        return self.is_reached and not (self.objectively_down or self.failing_over)
 
 
 @dataclass(frozen=True)
@@ -355,9 +355,9 @@ class KnownReplica:
     Attributes:
         down: Whether the replica is flagged as down.
         linked: Whether the Sentinel's connections to it are open.
-        refuses: Whether it answers only with errors; see `is_refused`.
-        answered_ms: Milliseconds since its last valid reply to `PING`.
-        told_ms: Milliseconds since its last `INFO` reply.
+        rejects: Whether it answers only with errors; see `is_refused`.
+        ping_age_ms: Milliseconds since its last valid reply to `PING`.
+        info_age_ms: Milliseconds since its last `INFO` reply.
         link_down_ms: Milliseconds for which its link to the primary has been down; 0 if it is up.
     """
 
@@ -367,9 +367,9 @@ class KnownReplica:
     offset: int
     down: bool = False
     linked: bool = True
-    refuses: bool = False
-    answered_ms: int = 0
-    told_ms: int = 0
+    rejects: bool = False
+    ping_age_ms: int = 0
+    info_age_ms: int = 0
     link_down_ms: int = 0
 
 
@@ -379,16 +379,16 @@ class KnownSentinel:
 
     Attributes:
         linked: Whether the connection that carries vote requests is open. It opens some time after discovery.
-        refuses: Whether the other Sentinel answers only with errors and so cannot vote; see `is_refused`.
-        heard_ms: Milliseconds since its last hello message.
+        rejects: Whether the other Sentinel answers only with errors and so cannot vote; see `is_refused`.
+        hello_age_ms: Milliseconds since its last hello message.
     """
 
     sentinel_id: str
     address: Address
     down: bool = False
     linked: bool = True
-    refuses: bool = False
-    heard_ms: int = 0
+    rejects: bool = False
+    hello_age_ms: int = 0
 
 
 @dataclass(frozen=True)
@@ -398,9 +398,9 @@ class SentinelView:
     Attributes:
         monitored: Its view of the primary; None if it does not monitor the name.
         reaches_quorum: Whether `SENTINEL CKQUORUM` succeeded.
-        quorum_told: The error text of `SENTINEL CKQUORUM`, or "".
+        quorum_error: The error text of `SENTINEL CKQUORUM`, or "".
         in_tilt: Whether it is in TILT mode, and takes no action for 30 s after a clock jump or a stall.
-        asks_every_ms: Its `INFO-PERIOD`, the milliseconds between `INFO` requests to servers; None if unknown.
+        info_period_ms: Its `INFO-PERIOD`, the milliseconds between `INFO` requests to servers; None if unknown.
     """
 
     endpoint: Endpoint
@@ -410,9 +410,9 @@ class SentinelView:
     replicas: tuple[KnownReplica, ...] = ()
     others: tuple[KnownSentinel, ...] = ()
     reaches_quorum: bool = False
-    quorum_told: str = ""
+    quorum_error: str = ""
     in_tilt: bool = False
-    asks_every_ms: int | None = None
+    info_period_ms: int | None = None
 
     @property
     def member(self) -> Member:

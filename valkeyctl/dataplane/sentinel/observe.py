@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 # Formats: https://valkey.io/topics/sentinel/, /commands/info/. A malformed reply raises ValueError, KeyError or
 # IndexError, which the caller converts to NotUnderstood.
 
-SERVER_QUESTIONS: tuple[Command, ...] = (
+SERVER_COMMANDS: tuple[Command, ...] = (
     ("INFO", "server", "replication", "persistence"),
     ("CONFIG", "GET", "replica-priority"),
 )
@@ -50,7 +50,7 @@ _NO_QUORUM = "NOQUORUM"
 _ID_LENGTH = 40
 
 
-def questions(name: str) -> tuple[Command, ...]:
+def observation_commands(name: str) -> tuple[Command, ...]:
     """Return the commands that observe one monitored name on a Sentinel. The parsers depend on their order."""
     return (
         ("INFO", "server", "sentinel"),
@@ -63,7 +63,7 @@ def questions(name: str) -> tuple[Command, ...]:
     )
 
 
-def ask_servers_every(period_ms: int) -> Command:
+def set_info_period_command(period_ms: int) -> Command:
     """Return the command that sets a Sentinel's `INFO` interval, in milliseconds, until it restarts."""
     return ("SENTINEL", "DEBUG", "INFO-PERIOD", period_ms)
 
@@ -76,32 +76,32 @@ def quorum_question(name: str) -> Command:
     return ("SENTINEL", "CKQUORUM", name)
 
 
-def names(told: object) -> Mapping[str, tuple[bool, int]]:
+def names(reply: object) -> Mapping[str, tuple[bool, int]]:
     """Parse the reply to `NAMES`: for each monitored name, whether its primary is up, and its number of Sentinels."""
-    lines = (value for key, value in parse_info(told).items() if key.startswith("master") and "name=" in value)
+    lines = (value for key, value in parse_info(reply).items() if key.startswith("master") and "name=" in value)
     entries = [parse_subfields(line) for line in lines]
     return {entry["name"]: (entry.get("status") == "ok", int(entry["sentinels"])) for entry in entries}
 
 
-def may_be_refused(index: int, told: str) -> bool:
-    """Return whether the error `told` is a valid reply to `questions()[index]`: an unknown name, or no quorum."""
-    return 2 <= index <= 5 and (_UNKNOWN_NAME in told or (index == 5 and _NO_QUORUM in told))
+def is_expected_error(index: int, error: str) -> bool:
+    """Return whether the `error` is a valid reply to `observation_commands()[index]`: an unknown name, or no quorum."""
+    return 2 <= index <= 5 and (_UNKNOWN_NAME in error or (index == 5 and _NO_QUORUM in error))
 
 
-def sentinel_view(endpoint: Endpoint, replies: Sequence[object], refusals: Mapping[int, str]) -> SentinelView:
-    """Parse a Sentinel's replies to `questions`. `refusals` holds the text of each error reply, by index."""
+def sentinel_view(endpoint: Endpoint, replies: Sequence[object], error_replies: Mapping[int, str]) -> SentinelView:
+    """Parse a Sentinel's replies to `observation_commands`. `error_replies` holds each error text by index."""
     info = parse_info(replies[0])
     own_id = _text(replies[1])
     if len(own_id) != _ID_LENGTH:
-        raise ValueError("a Sentinel's id has 40 digits")
+        raise ValueError("a Sentinel ID must have 40 digits")
     base = SentinelView(
         endpoint=endpoint,
         sentinel_id=own_id,
         version=server_version(info),
         in_tilt=info.get("sentinel_tilt", "0") != "0",
-        asks_every_ms=int(_pairs(replies[6])["INFO-PERIOD"]),
+        info_period_ms=int(_pairs(replies[6])["INFO-PERIOD"]),
     )
-    if 2 in refusals:
+    if 2 in error_replies:
         return base
     replicas = _entries(replies[3])
     return SentinelView(
@@ -112,14 +112,14 @@ def sentinel_view(endpoint: Endpoint, replies: Sequence[object], refusals: Mappi
         monitored=_monitored(_pairs(replies[2]), replicas),
         replicas=tuple(_replica(entry) for entry in replicas),
         others=tuple(_other_sentinel(entry) for entry in _entries(replies[4])),
-        reaches_quorum=5 not in refusals,
-        quorum_told=refusals.get(5, "").partition(_NO_QUORUM)[2].strip(),
-        asks_every_ms=base.asks_every_ms,
+        reaches_quorum=5 not in error_replies,
+        quorum_error=error_replies.get(5, "").partition(_NO_QUORUM)[2].strip(),
+        info_period_ms=base.info_period_ms,
     )
 
 
 def server_view(endpoint: Endpoint, replies: Sequence[object]) -> ServerView | None:
-    """Parse a server's replies to `SERVER_QUESTIONS`; return None if it is still loading its data."""
+    """Parse a server's replies to `SERVER_COMMANDS`; return None if it is still loading its data."""
     info = parse_info(replies[0])
     if is_loading(info):
         return None
@@ -148,56 +148,56 @@ def set_parameters(parameters: Parameters) -> Mapping[str, int]:
     }
 
 
-def _monitored(told: Mapping[str, str], replicas: Sequence[Mapping[str, str]]) -> Monitored:
-    flags, named = set(told["flags"].split(",")), named_by(told, replicas)
+def _monitored(entry: Mapping[str, str], replicas: Sequence[Mapping[str, str]]) -> Monitored:
+    flags, named = set(entry["flags"].split(",")), named_by(entry, replicas)
     return Monitored(
         address=_address(named),
-        quorum=int(told["quorum"]),
-        config_epoch=int(told["config-epoch"]),
+        quorum=int(entry["quorum"]),
+        config_epoch=int(entry["config-epoch"]),
         parameters=Parameters(
-            int(told["down-after-milliseconds"]), int(told["failover-timeout"]), int(told["parallel-syncs"])
+            int(entry["down-after-milliseconds"]), int(entry["failover-timeout"]), int(entry["parallel-syncs"])
         ),
         down="s_down" in flags,
-        agreed_down="o_down" in flags,
+        objectively_down="o_down" in flags,
         linked="disconnected" not in flags,
-        answered_ms=int(told["last-ok-ping-reply"]),
+        ping_age_ms=int(entry["last-ok-ping-reply"]),
         failing_over="failover_in_progress" in flags,
-        failover_state=told.get("failover-state", ""),
+        failover_state=entry.get("failover-state", ""),
         run_id=named["runid"],
-        told_ms=int(named.get("info-refresh", "0")),
+        info_age_ms=int(named.get("info-refresh", "0")),
     )
 
 
-def _replica(told: Mapping[str, str]) -> KnownReplica:
-    flags = set(told["flags"].split(","))
+def _replica(entry: Mapping[str, str]) -> KnownReplica:
+    flags = set(entry["flags"].split(","))
     return KnownReplica(
-        address=_address(told),
-        run_id=told["runid"],
-        priority=int(told["slave-priority"]),
-        offset=int(told["slave-repl-offset"]),
+        address=_address(entry),
+        run_id=entry["runid"],
+        priority=int(entry["slave-priority"]),
+        offset=int(entry["slave-repl-offset"]),
         down=bool(flags & {"s_down", "o_down"}),
         linked="disconnected" not in flags,
-        refuses=is_refused(told),
-        answered_ms=int(told["last-ok-ping-reply"]),
-        told_ms=int(told["info-refresh"]),
-        link_down_ms=int(told["master-link-down-time"]),
+        rejects=is_refused(entry),
+        ping_age_ms=int(entry["last-ok-ping-reply"]),
+        info_age_ms=int(entry["info-refresh"]),
+        link_down_ms=int(entry["master-link-down-time"]),
     )
 
 
-def _other_sentinel(told: Mapping[str, str]) -> KnownSentinel:
-    flags = set(told["flags"].split(","))
+def _other_sentinel(entry: Mapping[str, str]) -> KnownSentinel:
+    flags = set(entry["flags"].split(","))
     return KnownSentinel(
-        sentinel_id=told["runid"],
-        address=_address(told),
+        sentinel_id=entry["runid"],
+        address=_address(entry),
         down=bool(flags & {"s_down", "o_down"}),
         linked="disconnected" not in flags,
-        refuses=is_refused(told),
-        heard_ms=int(told["last-hello-message"]),
+        rejects=is_refused(entry),
+        hello_age_ms=int(entry["last-hello-message"]),
     )
 
 
-def _address(told: Mapping[str, str]) -> Address:
-    return Address(told["ip"], int(told["port"]))
+def _address(entry: Mapping[str, str]) -> Address:
+    return Address(entry["ip"], int(entry["port"]))
 
 
 def _is_follower(name: str) -> bool:
@@ -212,13 +212,13 @@ def _follower(text: str) -> Address:
 
 def _entries(reply: object) -> list[Mapping[str, str]]:
     if not isinstance(reply, list):
-        raise ValueError("an answer of another kind")  # noqa: TRY004  (malformed input is a ValueError)
+        raise ValueError("unexpected reply type")  # noqa: TRY004  (malformed input is a ValueError)
     return [_pairs(entry) for entry in cast("list[object]", reply)]
 
 
 def _pairs(reply: object) -> dict[str, str]:
     if not isinstance(reply, list):
-        raise ValueError("an answer of another kind")  # noqa: TRY004
+        raise ValueError("unexpected reply type")  # noqa: TRY004
     texts = [_text(part) for part in cast("list[object]", reply)]
     return dict(zip(texts[::2], texts[1::2], strict=True))
 
@@ -255,44 +255,44 @@ def observe(
     ):
         return SentinelsView(
             sentinels_over(to_sentinels, spec, sentinels),
-            servers_over(to_servers, spec, servers),
+            observe_servers(to_servers, spec, servers),
         )
 
 
 def sentinels_over(
-    links: ConnectionPool, spec: SentinelSpec, endpoints: Mapping[Member, Endpoint]
+    pool: ConnectionPool, spec: SentinelSpec, endpoints: Mapping[Member, Endpoint]
 ) -> Mapping[Member, SentinelOutcome]:
     """Observe the Sentinels over pooled connections, with one round trip each."""
     targets: dict[Member, Endpoint] = {member: endpoints[member] for member in spec.everybody if member in endpoints}
 
-    def talk(session: Session) -> SentinelOutcome:
-        refusals: dict[int, str] = {}
-        replies = session.ask(questions(spec.name))
+    def run(session: Session) -> SentinelOutcome:
+        error_replies: dict[int, str] = {}
+        replies = session.ask(observation_commands(spec.name))
         for index, reply in enumerate(replies):
             if isinstance(reply, errors.ValkeyctlError):
-                if not (isinstance(reply, errors.ErrorReply) and may_be_refused(index, reply.problem)):
+                if not (isinstance(reply, errors.ErrorReply) and is_expected_error(index, reply.problem)):
                     raise reply
-                refusals[index] = reply.problem
-        return _parse_or_raise(session, lambda: sentinel_view(session.endpoint, replies, refusals))
+                error_replies[index] = reply.problem
+        return _parse_or_raise(session, lambda: sentinel_view(session.endpoint, replies, error_replies))
 
-    results = links.each(targets, talk)
+    results = pool.each(targets, run)
     return {member: outcome_of(member, targets, results) for member in spec.everybody}
 
 
-def servers_over(
-    links: ConnectionPool, spec: SentinelSpec, endpoints: Mapping[Member, Endpoint]
+def observe_servers(
+    pool: ConnectionPool, spec: SentinelSpec, endpoints: Mapping[Member, Endpoint]
 ) -> Mapping[Member, ServerOutcome]:
     """Observe the servers over pooled connections, with one round trip each."""
     targets = {member: endpoints[member] for member in spec.servers if member in endpoints}
 
-    def talk(session: Session) -> ServerOutcome:
-        replies = _without_errors(session.ask(SERVER_QUESTIONS))
+    def run(session: Session) -> ServerOutcome:
+        replies = _without_errors(session.ask(SERVER_COMMANDS))
         view = _parse_or_raise(session, lambda: server_view(session.endpoint, replies))
         if view is None:
             return still_loading(session.endpoint)
         return view
 
-    results = links.each(targets, talk)
+    results = pool.each(targets, run)
     return {member: outcome_of(member, targets, results) for member in spec.servers}
 
 
@@ -308,5 +308,5 @@ def _parse_or_raise(session: Session, read: Callable[[], Seen]) -> Seen:
         return read()
     except (ValueError, LookupError) as e:
         raise errors.NotUnderstood(
-            "what answers there doesn't speak like a Sentinel or like a server", where=where(session.endpoint)
+            "the reply is not from a Sentinel or a Valkey server", where=where(session.endpoint)
         ) from e

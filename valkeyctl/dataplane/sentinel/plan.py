@@ -1,6 +1,6 @@
 """The Sentinel planner: `SENTINEL MONITOR`, `SET`, `RESET`, `REMOVE` and switchover. Pure.
 
-The entry point is `plan`. Each rule reads the `SentinelState` `k` and adds steps, waits or problems to `found`.
+The entry point is `plan`. Each rule reads the `SentinelState` `state` and adds steps, waits or problems to `builder`.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ from valkeyctl.dataplane.sentinel.model import (
 from valkeyctl.dataplane.sentinel.state import SentinelState, eligible
 from valkeyctl.dataplane.sentinel.steps import (
     Action,
-    AskServers,
-    Coordinate,
+    CoordinatedSwitchover,
     Drop,
-    Follow,
+    FollowPrimary,
     Monitor,
     Reconnect,
     Remonitor,
     Remove,
     Reset,
     SetAuth,
+    SetInfoPeriod,
     SetParameters,
     SetPriority,
     SetQuorum,
@@ -54,129 +54,130 @@ from valkeyctl.dataplane.view import Absent, Role, Unreachable
 # A replica starts with priority 0, and its agent raises it when it may be promoted. The planner leaves that 0 alone
 # until the replica is in sync.
 
-USUAL_MS, HURRIED_MS = 10_000, 1000
+DEFAULT_INFO_PERIOD_MS, FAST_INFO_PERIOD_MS = 10_000, 1000
 """Milliseconds between a Sentinel's `INFO` requests: by default, and while a particular replica must be selected."""
 
 
 @dataclass(frozen=True)
-class Favour:
+class Preference:
     """The member that the Sentinels should select, and the priority that they have recorded for it."""
 
     member: Member
     priority: int
 
 
-def set_priorities(k: SentinelState, found: Gathered[Action], favour: Favour | None) -> None:
+def set_priorities(state: SentinelState, builder: Gathered[Action], preference: Preference | None) -> None:
     """Set each priority that differs from the required value. This also repairs what an interrupted run left."""
-    for server in k.servers.values():
-        wanted = k.spec.priority(server.member)
-        is_rival = favour is not None and server.role is Role.REPLICA and server.member != favour.member
-        if favour is not None and is_rival and 0 < wanted <= favour.priority:
-            wanted = favour.priority + 1
-        is_starting = server.priority == 0 and server.role is Role.REPLICA and not k.is_in_sync(server)
+    for server in state.servers.values():
+        wanted = state.spec.priority(server.member)
+        is_rival = preference is not None and server.role is Role.REPLICA and server.member != preference.member
+        if preference is not None and is_rival and 0 < wanted <= preference.priority:
+            wanted = preference.priority + 1
+        is_starting = server.priority == 0 and server.role is Role.REPLICA and not state.is_in_sync(server)
         if server.priority != wanted and not is_starting:
-            found.do(SetPriority(server.member, wanted))
+            builder.do(SetPriority(server.member, wanted))
 
 
-def set_pace(k: SentinelState, found: Gathered[Action], *, hurry: bool) -> None:
-    """Shorten the Sentinels' `INFO` interval if `hurry` is set, and restore it otherwise.
+def set_info_period(state: SentinelState, builder: Gathered[Action], *, fast: bool) -> None:
+    """Shorten the Sentinels' `INFO` interval if `fast` is set, and restore it otherwise.
 
-    Nothing changes in a pass that runs a switchover or a `Follow`: the Sentinel already has the priorities. An interval
-    other than `USUAL_MS` or `HURRIED_MS` was set by the user and is left alone.
+    Nothing changes in a pass that runs a switchover or a `FollowPrimary`: the Sentinel already has the priorities. An
+    interval other than `DEFAULT_INFO_PERIOD_MS` or `FAST_INFO_PERIOD_MS` was set by the user and is left alone.
     """
-    if any(isinstance(step, Coordinate | Switchover | Follow) for step in found.actions):
+    if any(isinstance(step, CoordinatedSwitchover | Switchover | FollowPrimary) for step in builder.actions):
         return
-    before, after = (USUAL_MS, HURRIED_MS) if hurry else (HURRIED_MS, USUAL_MS)
-    for member in k.agreeing:
-        if k.declared[member].asks_every_ms == before:
-            found.do(AskServers(member, after))
+    before, after = (
+        (DEFAULT_INFO_PERIOD_MS, FAST_INFO_PERIOD_MS) if fast else (FAST_INFO_PERIOD_MS, DEFAULT_INFO_PERIOD_MS)
+    )
+    for member in state.agreeing:
+        if state.declared[member].info_period_ms == before:
+            builder.do(SetInfoPeriod(member, after))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Availability, identity and mutual discovery.
 
 
-def await_sentinels(k: SentinelState, found: Gathered[Action]) -> None:
+def await_sentinels(state: SentinelState, builder: Gathered[Action]) -> None:
     """Wait for the desired Sentinels that have no Pod or do not answer."""
-    for member in k.spec.declared:
-        outcome = k.view.outcomes[member]
+    for member in state.spec.declared:
+        outcome = state.view.outcomes[member]
         if isinstance(outcome, Absent):
-            found.wait(member, "its Pod runs")
+            builder.wait(member, "its Pod is running")
         elif isinstance(outcome, Unreachable):
-            found.wait(member, f"it answers ({outcome.why.value})")
+            builder.wait(member, f"it responds ({outcome.why.value})")
 
 
-def check_ids(k: SentinelState, found: Gathered[Action]) -> None:
+def check_ids(state: SentinelState, builder: Gathered[Action]) -> None:
     """Report a problem for each Sentinel with a wrong or duplicate ID. Two Sentinels with one ID have one vote."""
-    for member, view in k.declared.items():
-        declared = k.spec.ids.get(member.ordinal)
+    for member, view in state.declared.items():
+        declared = state.spec.ids.get(member.ordinal)
         if declared is not None and view.sentinel_id != declared:
-            found.refuse(
-                f"{member} has the id {view.sentinel_id} where {declared} is declared",
-                "Restart it with the declared `sentinel myid` in its file.",
+            builder.refuse(
+                f"{member} has the Sentinel ID {view.sentinel_id}, expected {declared}",
+                "Restart it with the expected `sentinel myid` in its configuration file.",
                 member,
             )
-    counted = Counter(view.sentinel_id for view in k.declared.values())
-    for member, view in k.declared.items():
+    counted = Counter(view.sentinel_id for view in state.declared.values())
+    for member, view in state.declared.items():
         if counted[view.sentinel_id] > 1:
-            found.refuse(
-                f"{member} shares the id {view.sentinel_id} with another Sentinel",
-                "Give each its own `sentinel myid`.",
+            builder.refuse(
+                f"{member} shares the ID {view.sentinel_id} with another Sentinel",
+                "Give each Sentinel a unique `sentinel myid`.",
                 member,
             )
 
 
-def refuse_unknown(k: SentinelState, found: Gathered[Action]) -> None:
+def handle_unknown_primary(state: SentinelState, builder: Gathered[Action]) -> None:
     """Handle an uncertain primary: wait for a failover or for missing servers, or report why it is ambiguous."""
-    primaries = [server.member for server in k.servers.values() if server.role is Role.PRIMARY]
-    missing = [member for member in k.spec.servers if member not in k.servers]
-    for member, monitored in k.watching.items():
-        if not monitored.is_calm:
-            found.wait(member, f"it has a primary again ({monitored.address} is down for it)")
+    primaries = [server.member for server in state.servers.values() if server.role is Role.PRIMARY]
+    missing = [member for member in state.spec.servers if member not in state.servers]
+    for member, monitored in state.watching.items():
+        if not monitored.is_healthy:
+            builder.wait(member, f"it reaches a primary again (it flags {monitored.address} as down)")
     for member in missing:
-        found.wait(member, "it answers, as it may be the primary")
+        builder.wait(member, "it responds, because it may be the primary")
     if not primaries and not missing:
-        found.refuse(
+        builder.refuse(
             "every server is a replica, so there is nothing to monitor",
-            "Make the one with the newest data the primary.",
+            "Run REPLICAOF NO ONE on the server with the newest data.",
         )
     elif len(primaries) > 1:
-        found.refuse(
-            f"{', '.join(map(str, primaries))} all call themselves primary, and the Sentinels don't settle which of "
-            "them it is",
-            "Make all but the one with the right data replicas of it.",
+        builder.refuse(
+            f"{', '.join(map(str, primaries))} all report the primary role, and the Sentinels do not agree on one",
+            "Choose the primary whose data you want to keep, and point the others at it with REPLICAOF.",
         )
     elif primaries and not missing:
-        found.refuse(
-            f"{primaries[0]} calls itself primary, and most servers follow another",
-            "Make it a replica, or have the others follow it.",
+        builder.refuse(
+            f"{primaries[0]} reports the primary role, but most servers replicate another server",
+            "Use REPLICAOF to make it a replica, or to point the other servers at it.",
         )
 
 
-def await_reach(k: SentinelState) -> Sequence[Wait]:
+def await_reachable_replicas(state: SentinelState) -> Sequence[Wait]:
     """Return a wait for each Sentinel that cannot reach all replicas yet, as just after it has started.
 
     This is separate from `plan` because it is not drift: on a busy machine, a replica can be flagged down at any time.
     """
-    missed = ((member, k.misses(member)) for member in k.agreeing)
+    missed = ((member, state.unreachable_replicas(member)) for member in state.agreeing)
     return [Wait(member, f"it reaches {', '.join(map(str, replicas))}") for member, replicas in missed if replicas]
 
 
-def await_acquaintance(k: SentinelState, found: Gathered[Action]) -> None:
+def await_discovery(state: SentinelState, builder: Gathered[Action]) -> None:
     """Wait until the Sentinels know each other and all replicas, and are able to fail over."""
-    for member in k.agreeing:
-        view, monitored = k.declared[member], k.watching[member]
-        lacking = k.lacks(member)
+    for member in state.agreeing:
+        view, monitored = state.declared[member], state.watching[member]
+        lacking = state.undiscovered(member)
         if lacking:
-            found.symptom(member, f"it knows {', '.join(lacking)}")
-        if monitored.config_epoch != k.newest_epoch:
-            found.symptom(member, "it hears the newest configuration from the others")
-        if not monitored.is_calm:
-            found.symptom(member, "it reaches the primary")
+            builder.symptom(member, f"it discovers {', '.join(lacking)}")
+        if monitored.config_epoch != state.newest_epoch:
+            builder.symptom(member, "it receives the latest config epoch from the other Sentinels")
+        if not monitored.is_healthy:
+            builder.symptom(member, "it reaches the primary")
         if view.in_tilt:
-            found.symptom(member, "it acts again after its clock or its process stood still (TILT)")
+            builder.symptom(member, "it leaves TILT mode, which follows a clock jump or a stall")
         if not view.reaches_quorum:
-            found.symptom(member, f"a quorum can be reached ({view.quorum_told or 'CKQUORUM refuses'})")
+            builder.symptom(member, f"it reaches a quorum ({view.quorum_error or 'SENTINEL CKQUORUM failed'})")
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -186,107 +187,109 @@ def await_acquaintance(k: SentinelState, found: Gathered[Action]) -> None:
 # newest wins. Most steps here therefore run only after they have been planned continuously for a while (`sure_in_s`).
 
 
-def monitor_primary(k: SentinelState, found: Gathered[Action]) -> None:
+def monitor_primary(state: SentinelState, builder: Gathered[Action]) -> None:
     """Start monitoring where the name is missing, and repoint Sentinels that monitor the wrong server one by one."""
-    live = k.live
-    if live is None:
+    primary = state.live
+    if primary is None:
         return
-    if k.astray and not k.agreeing:
-        if not can_follow(k):
-            _drop(k, found, k.astray)
+    if state.disagreeing and not state.agreeing:
+        if not can_follow(state):
+            _drop(state, builder, state.disagreeing)
         return
-    for member in k.unaware:
-        found.do(_monitor(k, Monitor, member, live.member))
-    if not k.astray:
+    for member in state.not_monitoring:
+        builder.do(_monitor(state, Monitor, member, primary.member))
+    if not state.disagreeing:
         return
-    propagating = tuple(m for m in k.astray if 0 < k.watching[m].config_epoch >= k.newest_epoch)
+    propagating = tuple(m for m in state.disagreeing if 0 < state.watching[m].config_epoch >= state.newest_epoch)
     if propagating:
         # Their epoch is high enough to spread the wrong primary, at least to a Sentinel that was just repointed.
-        _drop(k, found, propagating)
+        _drop(state, builder, propagating)
         return
-    for member in k.astray:
-        found.symptom(member, f"it monitors the primary instead of {k.watching[member].address}")
-    if k.most_answer and all(k.watching[m].is_calm and not k.lacks(m, k.agreeing) for m in k.agreeing):
-        found.do(_monitor(k, Remonitor, k.astray[0], live.member))
+    for member in state.disagreeing:
+        builder.symptom(member, f"it monitors the primary instead of {state.watching[member].address}")
+    if state.majority_responds and all(
+        state.watching[m].is_healthy and not state.undiscovered(m, state.agreeing) for m in state.agreeing
+    ):
+        builder.do(_monitor(state, Remonitor, state.disagreeing[0], primary.member))
 
 
-def follow_moved_role(k: SentinelState, found: Gathered[Action]) -> Favour | None:
+def follow_new_primary(state: SentinelState, builder: Gathered[Action]) -> Preference | None:
     """Update the Sentinels after the primary role moved without them; return the member that they should select.
 
     All Sentinels then monitor a server that has become a replica. They would fail over only after
     `down-after-milliseconds` plus 20 s, and possibly to a third server. One of them is therefore sent
     `SENTINEL FAILOVER` as soon as it is certain to select the server that is already the primary.
     """
-    if k.live is None or not can_follow(k):
+    if state.live is None or not can_follow(state):
         return None
-    to = k.live.member
-    known = {member: k.replica_of(k.declared[member], to) for member in k.astray}
+    to = state.live.member
+    known = {member: state.replica_of(state.declared[member], to) for member in state.disagreeing}
     for member in known:
-        if k.watching[member].is_calm and k.surely_chooses(member, to):
-            found.do(Follow(member, k.spec.name, to))
+        if state.watching[member].is_healthy and state.would_promote(member, to):
+            builder.do(FollowPrimary(member, state.spec.name, to))
             break
     else:
-        found.wait(k.astray[0], f"it would choose {to}, which is the primary")
-    return Favour(to, max(replica.priority for replica in known.values() if replica is not None))
+        builder.wait(state.disagreeing[0], f"it would select {to}, which is already the primary")
+    return Preference(to, max(replica.priority for replica in known.values() if replica is not None))
 
 
-def can_follow(k: SentinelState) -> bool:
+def can_follow(state: SentinelState) -> bool:
     """Return whether `SENTINEL FAILOVER` can move the Sentinels from the former primary to the current one."""
-    if k.live is None or k.agreeing or not k.most_answer or not k.astray:
+    if state.live is None or state.agreeing or not state.majority_responds or not state.disagreeing:
         return False
-    former = {k.member_at(k.watching[member].address) for member in k.astray}
+    former = {state.member_at(state.watching[member].address) for member in state.disagreeing}
     if len(former) > 1 or None in former:
         return False
-    known = [k.replica_of(k.declared[member], k.live.member) for member in k.astray]
+    known = [state.replica_of(state.declared[member], state.live.member) for member in state.disagreeing]
     return any(replica is not None and replica.priority != 0 for replica in known)
 
 
-def _monitor(k: SentinelState, kind: type[Monitor], member: Sentinel, live: Member) -> Monitor:
-    return kind(member, k.spec.name, k.spec.servers[live], k.spec.quorum, k.spec.parameters)
+def _monitor(state: SentinelState, kind: type[Monitor], member: Sentinel, primary: Member) -> Monitor:
+    return kind(member, state.spec.name, state.spec.servers[primary], state.spec.quorum, state.spec.parameters)
 
 
-def _drop(k: SentinelState, found: Gathered[Action], members: tuple[Sentinel, ...]) -> None:
-    if not k.most_answer:
-        found.symptom(members[0], "most Sentinels answer")
+def _drop(state: SentinelState, builder: Gathered[Action], members: tuple[Sentinel, ...]) -> None:
+    if not state.majority_responds:
+        builder.symptom(members[0], "a majority of the Sentinels responds")
         return
     for member in members:
-        found.do(Drop(member, k.spec.name))
+        builder.do(Drop(member, state.spec.name))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Parameters, quorum and credentials.
 
 
-def tune(k: SentinelState, found: Gathered[Action]) -> None:
+def update_settings(state: SentinelState, builder: Gathered[Action]) -> None:
     """Set the credentials, parameters and quorum that need it, on all Sentinels at once. Monitoring continues."""
-    for member, monitored in k.watching.items():
-        is_running = any(k.is_at(monitored.address, server) for server in k.servers.values())
-        if is_running and k.spec.authenticated and (not monitored.is_reached or k.refused_by(member)):
-            found.do(SetAuth(member, k.spec.name, k.spec.user))
-        elif k.spec.authenticated and k.mistaken_by(member):
-            found.do(Reconnect(member, k.spec.name, k.spec.user))
-    for member in k.agreeing:
-        monitored = k.watching[member]
-        if monitored.parameters != k.spec.parameters:
-            found.do(SetParameters(member, k.spec.name, k.spec.parameters))
-        if monitored.quorum != k.spec.quorum:
-            if may_set_quorum(k, member):
-                found.do(SetQuorum(member, k.spec.name, k.spec.quorum))
+    for member, monitored in state.watching.items():
+        is_running = any(state.is_at(monitored.address, server) for server in state.servers.values())
+        if is_running and state.spec.authenticated and (not monitored.is_reached or state.rejected_by(member)):
+            builder.do(SetAuth(member, state.spec.name, state.spec.user))
+        elif state.spec.authenticated and state.misdirected(member):
+            builder.do(Reconnect(member, state.spec.name, state.spec.user))
+    for member in state.agreeing:
+        monitored = state.watching[member]
+        if monitored.parameters != state.spec.parameters:
+            builder.do(SetParameters(member, state.spec.name, state.spec.parameters))
+        if monitored.quorum != state.spec.quorum:
+            if may_set_quorum(state, member):
+                builder.do(SetQuorum(member, state.spec.name, state.spec.quorum))
             else:
-                found.symptom(member, f"its quorum can be {k.spec.quorum} instead of {monitored.quorum}")
+                builder.symptom(member, f"its quorum can safely change from {monitored.quorum} to {state.spec.quorum}")
 
 
-def may_set_quorum(k: SentinelState, member: Sentinel) -> bool:
+def may_set_quorum(state: SentinelState, member: Sentinel) -> bool:
     """Return whether the desired quorum is safe for the number of Sentinels that `member` knows during scaling.
 
     A higher quorum waits until it is at most a majority of the known Sentinels, or all desired ones are known. A lower
     quorum that is below their majority waits until the surplus Sentinels are forgotten, unless the old quorum can no
     longer be reached.
     """
-    voters, old, new = len(k.declared[member].others) + 1, k.watching[member].quorum, k.spec.quorum
+    voters, old, new = len(state.declared[member].others) + 1, state.watching[member].quorum, state.spec.quorum
     if new > old:
-        return new <= majority(voters) or voters >= k.spec.sentinels
-    return new >= majority(voters) or voters <= k.spec.sentinels or old > k.voters
+        return new <= majority(voters) or voters >= state.spec.sentinels
+    return new >= majority(voters) or voters <= state.spec.sentinels or old > state.voters
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -302,240 +305,255 @@ SILENT_MS = 7_000
 """Milliseconds without a hello message, sent every 2 s, after which a Sentinel no longer monitors the name."""
 
 
-def release_leaving(k: SentinelState, found: Gathered[Action]) -> None:
+def release_leaving(state: SentinelState, builder: Gathered[Action]) -> None:
     """Remove the name from leaving Sentinels once the others are healthy, or if they monitor the wrong server."""
-    for member in k.spec.leaving:
-        view = k.view.sentinels.get(member)
+    for member in state.spec.leaving:
+        view = state.view.sentinels.get(member)
         if view is None or view.monitored is None:
             continue
-        blocker = _why_unsafe(k)
-        if member in k.misleading:
-            found.do(Drop(member, k.spec.name))
-        elif blocker or found.actions:
-            found.symptom(member, f"it isn't needed any more{f' ({blocker})' if blocker else ''}")
+        blocker = _why_unsafe(state)
+        if member in state.leaving_disagreeing:
+            builder.do(Drop(member, state.spec.name))
+        elif blocker or builder.actions:
+            builder.symptom(member, f"it can be removed safely{f' ({blocker})' if blocker else ''}")
         else:
-            found.do(Remove(member, k.spec.name))
+            builder.do(Remove(member, state.spec.name))
 
 
-def prune(k: SentinelState, found: Gathered[Action]) -> None:
+def prune(state: SentinelState, builder: Gathered[Action]) -> None:
     """Reset at most one Sentinel that has entries for peers that are permanently gone."""
-    stale = {member: names for member in k.agreeing if (names := stale_at(k, k.declared[member]))}
+    stale = {member: names for member in state.agreeing if (names := stale_entries(state, state.declared[member]))}
     for member, names in stale.items():
-        found.symptom(member, f"it forgets {', '.join(names)}")
-    ready = {member: names for member, names in stale.items() if is_gone(k, k.declared[member])}
-    if not ready or found.actions:
+        builder.symptom(member, f"it forgets {', '.join(names)}")
+    ready = {member: names for member, names in stale.items() if has_removable_entries(state, state.declared[member])}
+    if not ready or builder.actions:
         return
     for member, names in ready.items():
-        if not _why_unsafe(k, but=member):
-            found.do(Reset(member, k.spec.name, names))
+        if not _why_unsafe(state, skip=member):
+            builder.do(Reset(member, state.spec.name, names))
             return
 
 
-def stale_at(k: SentinelState, told: SentinelView) -> tuple[str, ...]:
+def stale_entries(state: SentinelState, view: SentinelView) -> tuple[str, ...]:
     """Return descriptions of a Sentinel's stale entries.
 
     These are Sentinels that are not in the spec or that reject it, and replicas that are neither in the spec nor
     connected to the primary.
     """
-    sentinels = [f"Sentinel {other.address}" for other in _foreign_sentinels(k, told)]
-    sentinels += [f"Sentinel {other.address}, which refuses it" for other in _rejecting_sentinels(k, told)]
-    return (*sentinels, *(f"replica {replica.address}" for replica in _foreign_replicas(k, told)))
+    sentinels = [f"Sentinel {other.address}" for other in _foreign_sentinels(state, view)]
+    sentinels += [
+        f"Sentinel {other.address}, which rejects its commands" for other in _rejecting_sentinels(state, view)
+    ]
+    return (*sentinels, *(f"replica {replica.address}" for replica in _foreign_replicas(state, view)))
 
 
-def is_gone(k: SentinelState, told: SentinelView) -> bool:
+def has_removable_entries(state: SentinelState, view: SentinelView) -> bool:
     """Return whether a reset would remove at least one stale entry rather than rediscover it.
 
     That holds for a peer that is silent or no longer monitors the name, and for a Sentinel that rejects this one.
     """
-    if _rejecting_sentinels(k, told):
+    if _rejecting_sentinels(state, view):
         return True
     released = {
         other.sentinel_id
-        for member, other in k.view.sentinels.items()
-        if member in k.spec.leaving and other.monitored is None
+        for member, other in state.view.sentinels.items()
+        if member in state.spec.leaving and other.monitored is None
     }
     return any(
-        other.heard_ms > SILENT_MS or other.sentinel_id in released for other in _foreign_sentinels(k, told)
-    ) or any(replica.down for replica in _foreign_replicas(k, told))
+        other.hello_age_ms > SILENT_MS or other.sentinel_id in released for other in _foreign_sentinels(state, view)
+    ) or any(replica.down for replica in _foreign_replicas(state, view))
 
 
-def _foreign_sentinels(k: SentinelState, told: SentinelView) -> list[KnownSentinel]:
-    if any(member not in k.declared and member.ordinal not in k.spec.ids for member in k.spec.declared):
+def _foreign_sentinels(state: SentinelState, view: SentinelView) -> list[KnownSentinel]:
+    if any(member not in state.declared and member.ordinal not in state.spec.ids for member in state.spec.declared):
         return []  # any unknown ID may belong to the desired Sentinel that did not answer
-    own_ids = {other.sentinel_id for other in k.declared.values()} | set(k.spec.ids.values())
-    return [other for other in told.others if other.sentinel_id not in own_ids]
+    own_ids = {other.sentinel_id for other in state.declared.values()} | set(state.spec.ids.values())
+    return [other for other in view.others if other.sentinel_id not in own_ids]
 
 
-def _rejecting_sentinels(k: SentinelState, told: SentinelView) -> list[KnownSentinel]:
-    own_ids = {other.sentinel_id for other in k.declared.values()}
-    return [other for other in told.others if other.refuses and other.sentinel_id in own_ids]
+def _rejecting_sentinels(state: SentinelState, view: SentinelView) -> list[KnownSentinel]:
+    own_ids = {other.sentinel_id for other in state.declared.values()}
+    return [other for other in view.others if other.rejects and other.sentinel_id in own_ids]
 
 
-def _foreign_replicas(k: SentinelState, told: SentinelView) -> list[KnownReplica]:
-    followers = k.live.followers if k.live else ()
+def _foreign_replicas(state: SentinelState, view: SentinelView) -> list[KnownReplica]:
+    followers = state.live.followers if state.live else ()
     return [
         replica
-        for replica in told.replicas
-        if k.member_at(replica.address) is None and not any(f.is_same(replica.address) for f in followers)
+        for replica in view.replicas
+        if state.member_at(replica.address) is None and not any(f.is_same(replica.address) for f in followers)
     ]
 
 
-def _why_unsafe(k: SentinelState, *, but: Sentinel | None = None) -> str:
-    """Return why a reset or removal is unsafe now, or "". `but` is the Sentinel that is about to be reset."""
-    silent = [*(m for m in k.spec.declared if m not in k.declared), *(m for m in k.spec.servers if m not in k.servers)]
+def _why_unsafe(state: SentinelState, *, skip: Sentinel | None = None) -> str:
+    """Return why a reset or removal is unsafe now, or "". `skip` is the Sentinel that is about to be reset."""
+    silent = [
+        *(m for m in state.spec.declared if m not in state.declared),
+        *(m for m in state.spec.servers if m not in state.servers),
+    ]
     if silent:
-        return f"{', '.join(map(str, silent))} must answer before"
-    if len(k.agreeing) < k.spec.sentinels:
-        return "all Sentinels must monitor the primary before"
-    if any(not k.watching[m].is_calm or k.declared[m].in_tilt for m in k.agreeing):
-        return "the primary must be up for all Sentinels before"
+        return f"{', '.join(map(str, silent))} must respond first"
+    if len(state.agreeing) < state.spec.sentinels:
+        return "all Sentinels must monitor the primary first"
+    if any(not state.watching[m].is_healthy or state.declared[m].in_tilt for m in state.agreeing):
+        return "all Sentinels must reach the primary first"
     # If stale Sentinel entries are what prevents a quorum, the reset is what restores it.
-    if not all(view.reaches_quorum or _foreign_sentinels(k, view) for view in k.declared.values()):
-        return "a quorum must be reachable before"
-    if not all(k.is_in_sync(server) for server in k.servers.values() if server is not k.live):
-        return "all replicas must be in sync before"
-    learning = [m for m in k.agreeing if m != but and k.lacks(m)]
-    return f"{', '.join(map(str, learning))} must know all others again before" if learning else ""
+    if not all(view.reaches_quorum or _foreign_sentinels(state, view) for view in state.declared.values()):
+        return "a quorum must be reachable first"
+    if not all(state.is_in_sync(server) for server in state.servers.values() if server is not state.live):
+        return "all replicas must be in sync first"
+    learning = [m for m in state.agreeing if m != skip and state.undiscovered(m)]
+    return f"{', '.join(map(str, learning))} must rediscover all peers first" if learning else ""
 
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Deadlock: Sentinels that can no longer fail over leave the choice of the primary to the replication planner.
 
 
-def stand_down(k: SentinelState, found: Gathered[Action]) -> None:
+def stop_monitoring(state: SentinelState, builder: Gathered[Action]) -> None:
     """Remove the name from all Sentinels if there is no primary and none of them can promote one.
 
     The replication planner promotes no server while the Sentinels monitor the name, so both would wait forever. A
     Sentinel without the name neither fails over nor votes, so an interruption at any point cannot cause two promotions.
     """
-    watching = [view for view in k.view.sentinels.values() if view.monitored is not None]
-    if _lacks_a_primary(k) and not any(_could_fail_over(k, view) for view in watching):
+    watching = [view for view in state.view.sentinels.values() if view.monitored is not None]
+    if _lacks_a_primary(state) and not any(_could_fail_over(state, view) for view in watching):
         for view in watching:
-            found.do(StandDown(view.member, k.spec.name))
+            builder.do(StandDown(view.member, state.spec.name))
 
 
-def _lacks_a_primary(k: SentinelState) -> bool:
+def _lacks_a_primary(state: SentinelState) -> bool:
     """Return whether it is certain that there is no primary and that no promotion is in progress."""
-    silent = k.view.servers.keys() - k.servers.keys()
+    silent = state.view.servers.keys() - state.servers.keys()
     if (
-        len(k.view.sentinels) < len(k.view.outcomes)
-        or k.failing_over
-        or not all(_is_lost(k, member) for member in silent)
+        len(state.view.sentinels) < len(state.view.outcomes)
+        or state.failing_over
+        or not all(_is_lost(state, member) for member in silent)
     ):
         return False
     # A server outside the spec that the Sentinels can reach may be the primary.
     foreign = [
         monitored
-        for monitored in k.watching.values()
-        if k.member_at(monitored.address) is None and monitored.is_reached
+        for monitored in state.watching.values()
+        if state.member_at(monitored.address) is None and monitored.is_reached
     ]
-    return not foreign and all(server.role is Role.REPLICA for server in k.servers.values())
+    return not foreign and all(server.role is Role.REPLICA for server in state.servers.values())
 
 
-def _is_lost(k: SentinelState, member: Member) -> bool:
+def _is_lost(state: SentinelState, member: Member) -> bool:
     """Return whether an unresponsive server is the former primary and no Sentinel can replace it.
 
     Every monitoring Sentinel must flag it as down, and no replica may still be linked to it.
     """
-    flagged_down = all(entry.down and k.member_at(entry.address) == member for entry in k.watching.values())
+    flagged_down = all(entry.down and state.member_at(entry.address) == member for entry in state.watching.values())
     # After `SENTINEL RESET`, a Sentinel knows no replicas and can learn them only from the primary. Eligibility is not
     # checked here: a Sentinel that knows replicas and can win the vote waits until one is eligible.
-    may_fail_over = any(entry.replicas and _gets_votes(k, entry) for entry in k.view.sentinels.values())
-    return bool(k.watching and k.servers) and flagged_down and not may_fail_over and not _is_followed(k, member)
+    may_fail_over = any(entry.replicas and _gets_votes(state, entry) for entry in state.view.sentinels.values())
+    return (
+        bool(state.watching and state.servers)
+        and flagged_down
+        and not may_fail_over
+        and not _is_followed(state, member)
+    )
 
 
-def _is_followed(k: SentinelState, member: Member) -> bool:
+def _is_followed(state: SentinelState, member: Member) -> bool:
     """Return whether any replica's link to `member` is up, which proves that it is running but partitioned."""
-    linked = [server.primary for server in k.servers.values() if server.link is not None and server.link.up]
-    return any(primary is not None and k.member_at(primary) == member for primary in linked)
+    linked = [server.primary for server in state.servers.values() if server.link is not None and server.link.up]
+    return any(primary is not None and state.member_at(primary) == member for primary in linked)
 
 
-def _could_fail_over(k: SentinelState, told: SentinelView) -> bool:
+def _could_fail_over(state: SentinelState, view: SentinelView) -> bool:
     """Return whether a Sentinel has an eligible replica and would win the vote."""
-    return bool(eligible(told)) and _gets_votes(k, told)
+    return bool(eligible(view)) and _gets_votes(state, view)
 
 
-def _gets_votes(k: SentinelState, told: SentinelView) -> bool:
+def _gets_votes(state: SentinelState, view: SentinelView) -> bool:
     """Return whether a Sentinel reaches enough others that monitor the same server. Only those can vote for it."""
-    monitored = told.monitored
+    monitored = view.monitored
     if monitored is None:
         return False
-    primary = k.member_at(monitored.address)
-    known = {entry.sentinel_id: entry.monitored for entry in k.view.sentinels.values()}
+    primary = state.member_at(monitored.address)
+    known = {entry.sentinel_id: entry.monitored for entry in state.view.sentinels.values()}
     # A Sentinel that was not observed, such as one outside the spec, is assumed to vote for it.
-    peer_entries = [known.get(other.sentinel_id, monitored) for other in told.others if not other.down]
-    votes = 1 + sum(1 for entry in peer_entries if entry is not None and k.member_at(entry.address) == primary)
-    return votes >= max(monitored.quorum, majority(1 + len(told.others)))
+    peer_entries = [known.get(other.sentinel_id, monitored) for other in view.others if not other.down]
+    votes = 1 + sum(1 for entry in peer_entries if entry is not None and state.member_at(entry.address) == primary)
+    return votes >= max(monitored.quorum, majority(1 + len(view.others)))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Switchover to the member that the spec requests, always with the Sentinels' involvement.
 
-MOST_BEHIND = 16 * 1024 * 1024
+MAX_LAG_BYTES = 16 * 1024 * 1024
 """Maximum lag of a switchover target, in bytes. Any network transfers this in a fraction of a second."""
 
 
-def hand_over(k: SentinelState, found: Gathered[Action]) -> Favour | None:
+def plan_switchover(state: SentinelState, builder: Gathered[Action]) -> Preference | None:
     """Plan a switchover once the target has nearly caught up and a Sentinel is certain to select it.
 
     Return the member that the priorities should favor, or None.
     """
-    live, wanted = k.live, k.spec.wanted
-    if live is None or wanted is None or live.member == wanted:
+    primary, wanted = state.live, state.spec.wanted
+    if primary is None or wanted is None or primary.member == wanted:
         return None
-    favour = Favour(wanted, k.spec.priority(wanted))
-    if favour.priority == 0:
-        found.refuse(f"{wanted} is never to be primary (its priority is 0)", "Name another member, or raise it.")
+    preference = Preference(wanted, state.spec.priority(wanted))
+    if preference.priority == 0:
+        builder.refuse(
+            f"{wanted} cannot be promoted: its replica-priority is 0",
+            "Choose another member, or raise its replica-priority.",
+        )
         return None
-    replica = k.servers.get(wanted)
-    target = _announced_address(k, live, replica) if replica is not None else None
-    healthy = [member for member in k.agreeing if k.watching[member].is_calm]
-    ready = len(healthy) >= majority(k.spec.sentinels) and not k.astray
-    if replica is None or target is None or not _is_caught_up(k, live, replica) or not ready or found.actions:
-        found.symptom(wanted, f"it can take the primary's role over from {live.member}")
+    replica = state.servers.get(wanted)
+    target = _announced_address(state, primary, replica) if replica is not None else None
+    healthy = [member for member in state.agreeing if state.watching[member].is_healthy]
+    ready = len(healthy) >= majority(state.spec.sentinels) and not state.disagreeing
+    if replica is None or target is None or not _is_caught_up(state, primary, replica) or not ready or builder.actions:
+        builder.symptom(wanted, f"it is ready for a switchover from {primary.member}")
         # Keep the adjusted priorities while other steps run first.
-        return favour if ready and found.actions else None
-    for member in sorted(healthy, key=lambda m: not k.declared[m].coordinates):
-        if can_lead(k, member, replica):
-            found.do(_switchover_step(k, member, live, replica, target))
-            return favour
-    found.symptom(wanted, "the Sentinels know that it is to be chosen")
-    return favour
+        return preference if ready and builder.actions else None
+    for member in sorted(healthy, key=lambda m: not state.declared[m].coordinates):
+        if can_lead(state, member, replica):
+            builder.do(_switchover_step(state, member, primary, replica, target))
+            return preference
+    builder.symptom(wanted, "the Sentinels have read the replica priorities that select it")
+    return preference
 
 
-def can_lead(k: SentinelState, member: Sentinel, heir: ServerView) -> bool:
-    """Return whether a switchover led by this Sentinel would succeed and promote `heir`."""
-    view = k.declared[member]
+def can_lead(state: SentinelState, member: Sentinel, replica: ServerView) -> bool:
+    """Return whether a switchover led by this Sentinel would succeed and promote `replica`."""
+    view = state.declared[member]
     return (
-        k.watching[member].config_epoch == k.newest_epoch
+        state.watching[member].config_epoch == state.newest_epoch
         and view.reaches_quorum
-        and _can_be_elected(k, member)
+        and _can_be_elected(state, member)
         and not view.in_tilt
-        and k.surely_chooses(member, heir.member)
+        and state.would_promote(member, replica.member)
     )
 
 
-def _can_be_elected(k: SentinelState, member: Sentinel) -> bool:
+def _can_be_elected(state: SentinelState, member: Sentinel) -> bool:
     """Return whether a Sentinel is connected to enough voters. It requests votes once, over open connections only."""
-    others = k.declared[member].others
+    others = state.declared[member].others
     reached = 1 + sum(1 for other in others if other.linked and not other.down)
-    return reached >= max(k.watching[member].quorum, majority(len(others) + 1))
+    return reached >= max(state.watching[member].quorum, majority(len(others) + 1))
 
 
-def _is_caught_up(k: SentinelState, live: ServerView, heir: ServerView) -> bool:
+def _is_caught_up(state: SentinelState, primary: ServerView, replica: ServerView) -> bool:
     """Return whether the target's lag is small enough for the write pause to be short."""
-    return k.is_in_sync(heir) and live.offset - heir.offset <= MOST_BEHIND
+    return state.is_in_sync(replica) and primary.offset - replica.offset <= MAX_LAG_BYTES
 
 
-def _switchover_step(k: SentinelState, member: Sentinel, live: ServerView, heir: ServerView, target: Address) -> Action:
-    if k.declared[member].coordinates:
-        return Coordinate(member, k.spec.name, live.member, heir.member)
-    return Switchover(live.member, k.spec.name, heir.member, target, member, k.spec.handover_timeout_ms)
+def _switchover_step(
+    state: SentinelState, member: Sentinel, primary: ServerView, replica: ServerView, target: Address
+) -> Action:
+    if state.declared[member].coordinates:
+        return CoordinatedSwitchover(member, state.spec.name, primary.member, replica.member)
+    return Switchover(primary.member, state.spec.name, replica.member, target, member, state.spec.switchover_timeout_ms)
 
 
-def _announced_address(k: SentinelState, live: ServerView, heir: ServerView) -> Address | None:
+def _announced_address(state: SentinelState, primary: ServerView, replica: ServerView) -> Address | None:
     """Return the address that the target announces, under which the primary lists it."""
-    return next((address for address in live.followers if k.is_at(address, heir)), None)
+    return next((address for address in primary.followers if state.is_at(address, replica)), None)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -552,24 +570,24 @@ def plan(spec: SentinelSpec, view: SentinelsView) -> Plan[Action]:
     that these Sentinels monitor are never changed.
     """
     state = SentinelState(spec, view)
-    gathered = Gathered[Action]()
-    await_sentinels(state, gathered)
-    check_ids(state, gathered)
+    builder = Gathered[Action]()
+    await_sentinels(state, builder)
+    check_ids(state, builder)
     if state.failing_over:
         for member in state.failing_over:
-            gathered.wait(member, f"the failover of {spec.name} is over")
-        return gathered.plan()
+            builder.wait(member, f"the failover of {spec.name} completes")
+        return builder.plan()
     if state.live is None:
-        stand_down(state, gathered)
-        refuse_unknown(state, gathered)
-        return gathered.plan()
-    preferred = follow_moved_role(state, gathered)
-    monitor_primary(state, gathered)
-    tune(state, gathered)
-    release_leaving(state, gathered)
-    prune(state, gathered)
-    preferred = hand_over(state, gathered) or preferred
-    set_priorities(state, gathered, preferred)
-    set_pace(state, gathered, hurry=preferred is not None)
-    await_acquaintance(state, gathered)
-    return gathered.plan()
+        stop_monitoring(state, builder)
+        handle_unknown_primary(state, builder)
+        return builder.plan()
+    preferred = follow_new_primary(state, builder)
+    monitor_primary(state, builder)
+    update_settings(state, builder)
+    release_leaving(state, builder)
+    prune(state, builder)
+    preferred = plan_switchover(state, builder) or preferred
+    set_priorities(state, builder, preferred)
+    set_info_period(state, builder, fast=preferred is not None)
+    await_discovery(state, builder)
+    return builder.plan()

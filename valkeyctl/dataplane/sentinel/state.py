@@ -37,9 +37,9 @@ def is_eligible(replica: KnownReplica, down_after_ms: int) -> bool:
     return (
         not replica.down
         and replica.linked
-        and replica.answered_ms <= SILENT_MS
+        and replica.ping_age_ms <= SILENT_MS
         and replica.priority != 0
-        and replica.told_ms <= STALE_MS
+        and replica.info_age_ms <= STALE_MS
         and replica.link_down_ms <= 10 * down_after_ms
     )
 
@@ -52,7 +52,7 @@ def eligible(sentinel: SentinelView) -> list[KnownReplica]:
     return [replica for replica in sentinel.replicas if is_eligible(replica, down_after_ms)]
 
 
-def surely_selects(sentinel: SentinelView, wanted: KnownReplica) -> bool:
+def would_select(sentinel: SentinelView, wanted: KnownReplica) -> bool:
     """Return whether the Sentinel would promote `wanted` regardless of the replicas' offsets.
 
     The lowest priority value wins. Ties go to the higher offset, which changes with every write, so a tie returns
@@ -95,7 +95,7 @@ class SentinelState:
         return (*leaders, *(member for member, server in self.servers.items() if server.failing_over))
 
     @property
-    def most_answer(self) -> bool:
+    def majority_responds(self) -> bool:
         """Return whether a majority of the desired Sentinels answered."""
         return len(self.declared) >= majority(self.spec.sentinels)
 
@@ -167,12 +167,12 @@ class SentinelState:
         )
 
     @cached_property
-    def astray(self) -> tuple[Sentinel, ...]:
+    def disagreeing(self) -> tuple[Sentinel, ...]:
         """Return the Sentinels that monitor another server under the name."""
         return tuple(member for member in self.watching if member not in self.agreeing)
 
     @cached_property
-    def misleading(self) -> tuple[Sentinel, ...]:
+    def leaving_disagreeing(self) -> tuple[Sentinel, ...]:
         """Return the leaving Sentinels that monitor another server than the primary, and would propagate it."""
         live, views = self.live, self.view.sentinels
         entries = {member: views[member].monitored for member in self.spec.leaving if member in views}
@@ -185,7 +185,7 @@ class SentinelState:
         return sum(1 for monitored in entries if live and monitored and self.is_at(monitored.address, live))
 
     @cached_property
-    def unaware(self) -> tuple[Sentinel, ...]:
+    def not_monitoring(self) -> tuple[Sentinel, ...]:
         """Return the Sentinels that answered and do not monitor the name."""
         return tuple(member for member in self.declared if member not in self.watching)
 
@@ -204,13 +204,13 @@ class SentinelState:
         """Return whether a server is a replica of the primary with its link up."""
         return server in self.followers and server.link is not None and server.link.up
 
-    def replica_of(self, told: SentinelView, member: Member) -> KnownReplica | None:
+    def replica_of(self, view: SentinelView, member: Member) -> KnownReplica | None:
         """Return the Sentinel's replica entry for `member`, preferring one that is not down; None if there is none."""
         endpoint = self.endpoint(member)
-        known = [replica for replica in told.replicas if self.spec.is_at(replica.address, member, endpoint)]
+        known = [replica for replica in view.replicas if self.spec.is_at(replica.address, member, endpoint)]
         return next(iter(sorted(known, key=lambda replica: replica.down)), None)
 
-    def surely_chooses(self, member: Sentinel, server: Member) -> bool:
+    def would_promote(self, member: Sentinel, server: Member) -> bool:
         """Return whether the Sentinel `member` would promote `server`, both now and after its next `INFO` refresh.
 
         Its cached priorities can be 10 s old, so the live ones are checked too: a replica that was deprioritized for an
@@ -222,20 +222,20 @@ class SentinelState:
         )
         return (
             known is not None
-            and server not in self.mistaken_by(member)
-            and surely_selects(self.declared[member], known)
+            and server not in self.misdirected(member)
+            and would_select(self.declared[member], known)
             and all(priority == 0 or priority > known.priority for priority in rivals)
         )
 
-    def misses(self, member: Sentinel) -> tuple[Member, ...]:
+    def unreachable_replicas(self, member: Sentinel) -> tuple[Member, ...]:
         """Return the responding replicas that a Sentinel knows but cannot reach, and so could not promote."""
         return tuple(name for name, replica in self._known_replicas(member) if replica.down or not replica.linked)
 
-    def refused_by(self, member: Sentinel) -> tuple[Member, ...]:
+    def rejected_by(self, member: Sentinel) -> tuple[Member, ...]:
         """Return the responding replicas that answer a Sentinel only with errors. This does not recover by itself."""
-        return tuple(name for name, replica in self._known_replicas(member) if replica.refuses)
+        return tuple(name for name, replica in self._known_replicas(member) if replica.rejects)
 
-    def mistaken_by(self, member: Sentinel) -> tuple[Member, ...]:
+    def misdirected(self, member: Sentinel) -> tuple[Member, ...]:
         """Return the members for which a Sentinel is connected to the wrong server. This does not recover by itself."""
         monitored = self.watching[member]
         known = [(self.member_at(monitored.address), monitored), *self._known_replicas(member)]
@@ -243,7 +243,7 @@ class SentinelState:
         return tuple(
             server.member
             for server, entry in pairs
-            if asks_another(entry.run_id, entry.told_ms, server.run_id, server.uptime_s)
+            if asks_another(entry.run_id, entry.info_age_ms, server.run_id, server.uptime_s)
         )
 
     def _known_replicas(self, member: Sentinel) -> Iterator[tuple[Member, KnownReplica]]:
@@ -252,17 +252,17 @@ class SentinelState:
             if replica := self.replica_of(self.declared[member], server.member):
                 yield server.member, replica
 
-    def lacks(self, member: Sentinel, those: Iterable[Sentinel] | None = None) -> tuple[str, ...]:
+    def undiscovered(self, member: Sentinel, only: Iterable[Sentinel] | None = None) -> tuple[str, ...]:
         """Return the names of the responding peers that a Sentinel is missing.
 
-        These are the Sentinels to which it is not connected and the replicas that it has not discovered. If `those` is
+        These are the Sentinels to which it is not connected and the replicas that it has not discovered. If `only` is
         given, only those Sentinels are checked, and no replicas.
         """
         view = self.declared[member]
         known = {other.sentinel_id for other in view.others if other.linked}
-        expected = self.declared if those is None else those
+        expected = self.declared if only is None else only
         others = [m for m in expected if m != member and self.declared[m].sentinel_id not in known]
-        if those is not None:
+        if only is not None:
             return tuple(map(str, others))
         replicas = [s.member for s in self.followers if self.replica_of(view, s.member) is None]
         return tuple(str(lacking) for lacking in (*others, *replicas))
@@ -287,13 +287,13 @@ class ReportedPrimary:
     is_open: bool = False
 
 
-def word_of(spec: SentinelSpec, told: Mapping[Member, SentinelOutcome]) -> ReportedPrimary:
+def word_of(spec: SentinelSpec, outcomes: Mapping[Member, SentinelOutcome]) -> ReportedPrimary:
     """Return the primary reported by the Sentinel with the highest config epoch. Pure.
 
     If a majority answers and none monitors the name, the Sentinels are not responsible for the primary. If fewer
     answer, they remain responsible, because the unreachable ones may still fail over.
     """
-    answered = [outcome for outcome in told.values() if isinstance(outcome, SentinelView)]
+    answered = [outcome for outcome in outcomes.values() if isinstance(outcome, SentinelView)]
     watching = [view.monitored for view in answered if view.monitored is not None]
     too_few = sum(view.member in spec.declared for view in answered) < majority(spec.sentinels)
     if not watching:

@@ -40,7 +40,7 @@ class Remonitor(Monitor):
 
     def describe(self) -> str:
         """Return a one-line description for previews and logs."""
-        return f"{self.member}: monitor {self.name} anew, at {self.address}"
+        return f"{self.member}: remove {self.name} and monitor it again at {self.address}"
 
 
 @dataclass(frozen=True)
@@ -72,7 +72,7 @@ class StandDown(Remove):
 
     def describe(self) -> str:
         """Return a one-line description for previews and logs."""
-        return f"{self.member}: stop monitoring {self.name}, whose Sentinels can't fail over any more"
+        return f"{self.member}: stop monitoring {self.name}, because the Sentinels can no longer fail it over"
 
 
 @dataclass(frozen=True)
@@ -117,7 +117,7 @@ class SetAuth(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description for previews and logs."""
-        return f"{self.member}: set with what it signs in to the servers{f' as {self.user}' if self.user else ''}"
+        return f"{self.member}: set its credentials for the servers{f' (user {self.user})' if self.user else ''}"
 
 
 @dataclass(frozen=True)
@@ -128,7 +128,7 @@ class Reconnect(SetAuth):
 
     def describe(self) -> str:
         """Return a one-line description for previews and logs."""
-        return f"{self.member}: connect anew to the servers, since it asks another one in the place of one of them"
+        return f"{self.member}: reconnect to the servers, because one connection leads to the wrong server"
 
 
 @dataclass(frozen=True)
@@ -144,7 +144,7 @@ class Reset(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description for previews and logs."""
-        return f"{self.member}: reset, to forget {', '.join(self.stale)}"
+        return f"{self.member}: remove stale entries (SENTINEL RESET): {', '.join(self.stale)}"
 
 
 @dataclass(frozen=True)
@@ -160,18 +160,18 @@ class SetPriority(AtMember):
 
 
 @dataclass(frozen=True)
-class AskServers(AtMember):
+class SetInfoPeriod(AtMember):
     """A change of the interval at which a Sentinel sends `INFO` to its servers, until the Sentinel restarts."""
 
-    every_ms: int
+    period_ms: int
 
     def describe(self) -> str:
         """Return a one-line description for previews and logs."""
-        return f"{self.member}: ask the servers every {self.every_ms / 1000:g} s"
+        return f"{self.member}: poll the servers with INFO every {self.period_ms / 1000:g} s"
 
 
 @dataclass(frozen=True)
-class Follow(AtMember):
+class FollowPrimary(AtMember):
     """`SENTINEL FAILOVER` to `to`, which is already the primary but which the Sentinel still lists as a replica."""
 
     name: str
@@ -180,11 +180,11 @@ class Follow(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description for previews and logs."""
-        return f"{self.member}: fail {self.name} over to {self.to}, which is the primary already"
+        return f"{self.member}: fail over {self.name} to {self.to}, which is already the primary (SENTINEL FAILOVER)"
 
 
 @dataclass(frozen=True)
-class Coordinate(AtMember):
+class CoordinatedSwitchover(AtMember):
     """A switchover with `SENTINEL FAILOVER … COORDINATED`, on a Sentinel of version 9.0 or later."""
 
     name: str
@@ -194,7 +194,7 @@ class Coordinate(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description for previews and logs."""
-        return f"{self.member}: hand {self.name} over from {self.primary} to {self.to}, coordinated"
+        return f"{self.member}: switch over {self.name} from {self.primary} to {self.to} (coordinated failover)"
 
 
 @dataclass(frozen=True)
@@ -214,7 +214,7 @@ class Switchover(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description for previews and logs."""
-        return f"{self.member}: hand {self.name} over to {self.to}; {self.sentinel} follows"
+        return f"{self.member}: switch over {self.name} to {self.to} (FAILOVER TO), then update {self.sentinel}"
 
 
 Action = (
@@ -229,8 +229,8 @@ Action = (
     | Reconnect
     | Reset
     | SetPriority
-    | AskServers
-    | Follow
-    | Coordinate
+    | SetInfoPeriod
+    | FollowPrimary
+    | CoordinatedSwitchover
     | Switchover
 )

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
 from valkeyctl.agent.failover.cluster_startup import Hold, Start, decide, follows
-from valkeyctl.agent.failover.cluster_takeover import How, Promote, stand_in
+from valkeyctl.agent.failover.cluster_takeover import FailoverOption, Promote, decide_takeover
 from valkeyctl.agent.member_status import Follower, MemberStatus, Owner, Server
 from valkeyctl.agent.startup_gate import GUARANTEE_S
 from valkeyctl.dataplane.candidates import Data, Kind
@@ -326,10 +326,10 @@ class World:
         if pod.heard_down_at is None:
             pod.heard_down_at = self.now
         forced_s = None if pod.forced_at is None else self.now - pod.forced_at
-        verdict = stand_in(me, told, self.now - pod.heard_down_at, forced_s=forced_s)
+        verdict = decide_takeover(me, told, self.now - pod.heard_down_at, forced_s=forced_s)
         if not isinstance(verdict, Promote):
             return
-        if verdict.how is How.FORCE:
+        if verdict.how is FailoverOption.FORCE:
             pod.forced_at = self.now
             if not self._majority() or self._is_superseded(pod):  # a stale claim gets no votes
                 return

@@ -60,7 +60,7 @@ def test_one_that_was_being_sent_its_first_keys_waits_like_an_owner_until_its_re
 def test_a_primary_waits_for_its_living_copy_in_sync(data: Data) -> None:
     verdict = decide(primary(data), told(replica(live())), 0.0)
     assert isinstance(verdict, Hold)
-    assert "s0-1 (server up) has a copy (live at offset 970)" in str(verdict)
+    assert "s0-1 (server up) has data (in memory at offset 970)" in str(verdict)
 
 
 @pytest.mark.parametrize(("offset", "waits"), [(969, False), (970, True)])
@@ -70,7 +70,7 @@ def test_a_primary_with_its_log_waits_for_no_copy_that_fell_behind(offset: int, 
 
 def test_a_primary_with_its_full_log_starts_at_once() -> None:
     verdict = decide(primary(log(full=True)), told(replica(live())), 0.0)
-    assert verdict == Start("no other member of its shard has newer data than its own data (full log)")
+    assert verdict == Start("no other member of its shard has newer data than the local data (fsynced AOF)")
 
 
 @pytest.mark.parametrize(
@@ -124,9 +124,9 @@ def test_a_copy_on_the_last_run_s_stream_is_newer_than_a_snapshot_of_an_earlier_
 @pytest.mark.parametrize("kept", [NOTHING, snapshot(), log(), log(full=True)], ids=str)
 def test_it_starts_once_another_owns_its_slots_whoever_tells(kept: Data) -> None:
     heir = promoted(replica(live()))
-    assert "s0-1 owns its slots by now" in str(decide(primary(kept), told(heir), 0.0))
+    assert "s0-1 now owns its slots" in str(decide(primary(kept), told(heir), 0.0))
     hearsay = replace(OTHERS[0], owners=(Owner(heir.node_id, R0, 9, LAYOUT[0]),))
-    assert "s0-1 owns its slots by now" in str(decide(primary(kept), told(hearsay), 0.0))
+    assert "s0-1 now owns its slots" in str(decide(primary(kept), told(hearsay), 0.0))
 
 
 @pytest.mark.parametrize("epoch", [0, 1])
@@ -150,7 +150,7 @@ def test_its_own_newer_epoch_elsewhere_is_no_heir() -> None:
 def test_who_does_not_tell_is_waited_for_and_named() -> None:
     me = primary(snapshot(), replicas=(R0, R0B))
     verdict = decide(me, told(replica(NOTHING)), RULES.absent_s - 0.1)
-    assert verdict == Hold("not heard yet: s0-2", RULES.absent_s)
+    assert verdict == Hold("no status yet from s0-2", RULES.absent_s)
     late = decide(me, told(replica(NOTHING)), RULES.absent_s)
     assert isinstance(late, Start)
     assert late.warning
@@ -163,7 +163,7 @@ def test_without_a_replica_in_its_table_nobody_is_waited_for() -> None:
 
 def test_a_replica_whose_name_nobody_knows_is_waited_for() -> None:
     me = replace(primary(NOTHING), followers=(Follower(node_id(R0), None, node_id(P0)),))
-    assert decide(me, {}, 0.0) == Hold("not heard yet: a replica without a name", RULES.absent_s)
+    assert decide(me, {}, 0.0) == Hold("no status yet from a replica with an unknown hostname", RULES.absent_s)
 
 
 def test_a_replica_of_another_is_no_copy() -> None:
@@ -176,7 +176,7 @@ def test_a_log_need_not_wait_for_the_silent_where_most_primaries_know_of_no_heir
     assert isinstance(decide(me, told(*OTHERS), RULES.log_s - 0.1), Hold)
     assert isinstance(decide(me, told(*OTHERS), RULES.log_s), Start)
     down = [replace(other, server=Server.DOWN) for other in OTHERS]
-    assert decide(me, told(*down), RULES.log_s) == Hold("not heard yet: s0-1", RULES.absent_s)
+    assert decide(me, told(*down), RULES.log_s) == Hold("no status yet from s0-1", RULES.absent_s)
     assert isinstance(decide(me, told(OTHERS[0]), RULES.log_s), Hold)
     assert isinstance(decide(primary(snapshot()), told(*OTHERS), RULES.log_s), Hold)
 
@@ -184,7 +184,9 @@ def test_a_log_need_not_wait_for_the_silent_where_most_primaries_know_of_no_heir
 def test_a_log_waits_longer_where_there_was_a_vote_of_which_nobody_knows_the_outcome() -> None:
     """Its replica may have been elected, and have taken writes, before it became silent."""
     voted = replace(OTHERS[0], current_epoch=7)
-    assert decide(primary(log()), told(voted, OTHERS[1]), RULES.log_s) == Hold("not heard yet: s0-1", RULES.absent_s)
+    assert decide(primary(log()), told(voted, OTHERS[1]), RULES.log_s) == Hold(
+        "no status yet from s0-1", RULES.absent_s
+    )
     winner = replace(OTHERS[1], current_epoch=7, config_epoch=7)
     assert isinstance(decide(primary(log()), told(voted, winner), RULES.log_s), Start), "it was for another shard"
     seen = replace(primary(log()), current_epoch=7)
@@ -204,7 +206,7 @@ def test_newer_data_that_is_not_promoted_is_given_up_in_the_end_and_loudly(serve
     late = decide(primary(snapshot(400)), others, patience_s)
     assert isinstance(late, Start)
     assert late.warning
-    assert "wasn't promoted" in late.why
+    assert "was not promoted" in late.why
 
 
 def test_the_longest_wait_is_told_where_several_are_ahead() -> None:

@@ -113,12 +113,12 @@ def test_it_was_replaced(known: Known, heir: Heir, voters: Server) -> None:
 @pytest.mark.parametrize(
     ("heir", "reason"),
     [
-        (Heir.LOADING, "s0-1 owns slots of it since a newer epoch, as only s0-1 (server loading) can tell"),
+        (Heir.LOADING, "s0-1 owns some of its slots with a newer epoch, known only to s0-1 (server loading)"),
         (
             Heir.DOWN,
-            "s0-1 owns slots of it since a newer epoch, as only s0-1 (server down), s1-0 (server down) can tell",
+            "s0-1 owns some of its slots with a newer epoch, known only to s0-1 (server down), s1-0 (server down)",
         ),
-        (Heir.SILENT, "s0-1 owns slots of it since a newer epoch, as only s1-0 (server down) can tell"),
+        (Heir.SILENT, "s0-1 owns some of its slots with a newer epoch, known only to s1-0 (server down)"),
     ],
 )
 def test_what_it_waits_for_is_told(heir: Heir, reason: str) -> None:
@@ -128,7 +128,7 @@ def test_what_it_waits_for_is_told(heir: Heir, reason: str) -> None:
     assert isinstance(verdict, Hold)
     assert verdict.why == reason
     late = decide(primary(MINE), heard, RULES.loading_s)
-    assert "what only that one has is lost, or what is written until it comes back" in str(late)
+    assert "will be lost" in str(late)
 
 
 @pytest.mark.parametrize("data", [Data(), log(), log(full=True)], ids=str)
@@ -141,7 +141,7 @@ def test_an_heir_of_some_slots_that_is_away_is_waited_for_as_well() -> None:
     taker = replace(primary(snapshot(), P1), slots=LAYOUT[1] | LAYOUT[0].lowest(10), config_epoch=9)
     verdict = decide(primary(MINE), told(taker, replica(Data())), 0.0)
     assert isinstance(verdict, Hold)
-    assert "s1-0 owns slots of it since a newer epoch" in verdict.why
+    assert "s1-0 owns some of its slots with a newer epoch" in verdict.why
     assert isinstance(decide(primary(MINE), told(replace(taker, server=Server.UP), replica(Data())), 0.0), Start)
 
 
@@ -151,7 +151,7 @@ def test_one_who_has_both_a_newer_owner_and_a_copy_ahead_waits_for_either() -> N
     verdict = decide(primary(MINE), told(heir, ahead), 0.0)
     assert isinstance(verdict, Hold)
     assert verdict.until_s == RULES.loading_s
-    assert "s0-1 owns slots of it" in verdict.why
+    assert "s0-1 owns some of its slots" in verdict.why
     assert "s0-2 (server loading) has a copy" in verdict.why
 
 
@@ -186,6 +186,4 @@ def test_nobody_can_be_ahead_of_a_full_log() -> None:
 
 def test_a_copy_that_does_not_tell_is_named() -> None:
     verdict = decide(primary(Data()), told(replica(UNKNOWN, server=Server.LOADING)), 0.0)
-    assert "s0-1 (server loading) doesn't tell what it has, which may be newer than its own data (nothing)" in str(
-        verdict
-    )
+    assert "s0-1 (server loading) has unknown data, which may be newer than the local data (no data)" in str(verdict)

@@ -14,7 +14,7 @@ from tests.unit.agent.failover.startup_cases import State, node_id, stream, succ
 from tests.unit.agent.failover.startup_world import World
 from tests.unit.agent.member_statuses import LAYOUT, P0, P1, P2, R0, R0B, primary, replica
 from valkeyctl.agent.failover.cluster_startup import RULES, Hold, Start, decide, follows, newer_owners
-from valkeyctl.agent.failover.cluster_takeover import Promote, stand_in
+from valkeyctl.agent.failover.cluster_takeover import Promote, decide_takeover
 from valkeyctl.agent.member_status import MemberStatus, Owner, Server
 from valkeyctl.dataplane.candidates import CandidateRanking, Data, Kind
 from valkeyctl.dataplane.model import Member
@@ -215,7 +215,7 @@ def test_who_starts_to_serve_without_a_warning_knows_of_nobody_with_more(
 def test_nobody_takes_over_without_a_promise_nor_with_data_that_may_be_nothing(
     its: MemberStatus, me: MemberStatus, others: dict[Member, MemberStatus], down_s: float, forced_s: float | None
 ) -> None:
-    verdict = stand_in(me, {P0: its, **others}, down_s, forced_s=forced_s)
+    verdict = decide_takeover(me, {P0: its, **others}, down_s, forced_s=forced_s)
     if isinstance(verdict, Promote):
         assert its.held or its.node_id != me.primary_id
         assert me.data.kind not in (Kind.NOTHING, Kind.UNKNOWN)
@@ -227,6 +227,6 @@ def test_of_a_primary_and_its_replica_that_go_by_the_same_tales_at_most_one_goes
     me: MemberStatus, its: MemberStatus, others: dict[Member, MemberStatus], waited_s: float, down_s: float
 ) -> None:
     held = replace(me, server=Server.DOWN, held=True)
-    takes = stand_in(its, {P0: held, **others}, down_s)
+    takes = decide_takeover(its, {P0: held, **others}, down_s)
     if isinstance(takes, Promote) and its.primary_id == held.node_id:
         assert not serves_unwarned(held, {R0: its, **others}, waited_s), takes

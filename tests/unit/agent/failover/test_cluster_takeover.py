@@ -85,7 +85,7 @@ def test_an_election_first_then_without_votes(replica: Replica) -> None:
         eventually(lambda: b"TAKEOVER" in replica.told)
     first, second = replica.told.split(b"*3\r\n$7\r\nCLUSTER\r\n$8\r\nFAILOVER\r\n")[1:3]
     assert (first.split(b"*")[0], second.split(b"*")[0]) == (b"$5\r\nFORCE\r\n", b"$8\r\nTAKEOVER\r\n")
-    assert "WARNING stand-in: it stands in for its primary" in replica.log.getvalue()
+    assert "WARNING failover: promoting self" in replica.log.getvalue()
 
 
 def test_no_election_where_nobody_can_vote(replica: Replica) -> None:
@@ -137,7 +137,7 @@ def test_a_hint_has_it_asked_at_once_and_is_not_believed_by_itself(
     replica: Replica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The letter may be an old one, sent again by somebody."""
-    monkeypatch.setattr("valkeyctl.agent.failover.cluster_takeover.AT_REST_S", 3.0)
+    monkeypatch.setattr("valkeyctl.agent.failover.cluster_takeover.IDLE_INTERVAL_S", 3.0)
     replica.watch.turn(Phase.SERVING, info=BROKEN)
     replica.tales = {ONE: primary_tale(server=Server.UP, held=False)}
     with replica.running():
@@ -153,10 +153,10 @@ def test_a_server_that_is_told_to_take_over_from_nobody_is_not_asked_to(replica:
     replica.tales = {ONE: primary_tale()}
     with replica.running():
         replica.link(BROKEN)
-        eventually(lambda: "its server is told not to" in replica.log.getvalue())
+        eventually(lambda: "not failing over: cluster-replica-no-failover" in replica.log.getvalue())
         eventually(lambda: len(replica.server.received) > 2)
     assert b"FAILOVER\r\n$" not in replica.told
-    assert replica.log.getvalue().count("its server is told not to") == 1, "told once"
+    assert replica.log.getvalue().count("not failing over: cluster-replica-no-failover") == 1, "told once"
 
 
 def test_a_refusal_of_the_own_server_is_told(replica: Replica) -> None:
@@ -165,7 +165,7 @@ def test_a_refusal_of_the_own_server_is_told(replica: Replica) -> None:
     replica.tales = {ONE: primary_tale()}
     with replica.running():
         replica.link(BROKEN)
-        eventually(lambda: "the own server refuses: ERR no" in replica.log.getvalue())
+        eventually(lambda: "rejected CLUSTER FAILOVER: ERR no" in replica.log.getvalue())
 
 
 def test_everybody_who_may_know_is_asked(replica: Replica) -> None:

@@ -24,7 +24,7 @@ from tests.unit.agent.member_statuses import (
     told,
 )
 from valkeyctl.agent.failover.cluster_startup import RULES
-from valkeyctl.agent.failover.cluster_takeover import How, Promote, Stay, stand_in
+from valkeyctl.agent.failover.cluster_takeover import FailoverOption, Promote, Stay, decide_takeover
 from valkeyctl.agent.member_status import MemberStatus, Owner, Server
 from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
@@ -39,10 +39,10 @@ DOWN = primary(NOTHING)
 def verdict(
     me: MemberStatus, *others: MemberStatus, down_s: float = 0.0, forced_s: float | None = None
 ) -> Promote | Stay:
-    return stand_in(me, told(*others), down_s, forced_s=forced_s)
+    return decide_takeover(me, told(*others), down_s, forced_s=forced_s)
 
 
-def how(found: Promote | Stay) -> How | None:
+def how(found: Promote | Stay) -> FailoverOption | None:
     return found.how if isinstance(found, Promote) else None
 
 
@@ -53,12 +53,12 @@ def why(found: Promote | Stay) -> str:
 
 @pytest.mark.parametrize("left", [NOTHING, snapshot(400), log()], ids=str)
 def test_it_stands_in_at_once_by_an_election(left: Data) -> None:
-    assert how(verdict(ME, primary(left), *VOTERS)) is How.FORCE
+    assert how(verdict(ME, primary(left), *VOTERS)) is FailoverOption.FORCE
 
 
 def test_one_that_fell_behind_while_its_link_stood_leaves_it_to_its_primary_s_log() -> None:
-    assert "as much on its disk (log)" in why(verdict(replica(live(969)), primary(placed_log(970)), *VOTERS))
-    assert how(verdict(replica(live(970)), primary(placed_log(970)), *VOTERS)) is How.FORCE
+    assert "restart from its disk (AOF)" in why(verdict(replica(live(969)), primary(placed_log(970)), *VOTERS))
+    assert how(verdict(replica(live(970)), primary(placed_log(970)), *VOTERS)) is FailoverOption.FORCE
 
 
 @pytest.mark.parametrize(
@@ -67,9 +67,9 @@ def test_one_that_fell_behind_while_its_link_stood_leaves_it_to_its_primary_s_lo
         (primary(live(), server=Server.UP), "server is up"),
         (primary(snapshot(), server=Server.LOADING), "server is loading"),
         (replace(DOWN, held=False), "may start at any moment"),
-        (primary(log(full=True)), "as much on its disk (full log)"),
-        (primary(snapshot(970)), "as much on its disk (snapshot)"),
-        (replace(DOWN, role=Role.REPLICA, primary_id=node_id(R0B)), "given up its slots"),
+        (primary(log(full=True)), "restart from its disk (fsynced AOF)"),
+        (primary(snapshot(970)), "restart from its disk (RDB)"),
+        (replace(DOWN, role=Role.REPLICA, primary_id=node_id(R0B)), "no longer owns slots"),
     ],
 )
 def test_without_the_primary_s_word_nothing_is_done(primary_tale: MemberStatus, reason: str) -> None:
@@ -77,15 +77,15 @@ def test_without_the_primary_s_word_nothing_is_done(primary_tale: MemberStatus, 
 
 
 def test_a_silent_primary_is_never_taken_over() -> None:
-    assert "hasn't told" in why(verdict(ME, *VOTERS, down_s=1e6, forced_s=1e6))
+    assert "no status from the primary's agent" in why(verdict(ME, *VOTERS, down_s=1e6, forced_s=1e6))
 
 
 @pytest.mark.parametrize(
     ("me", "reason"),
     [
-        (replica(NOTHING), "never had a whole copy"),
-        (replace(ME, server=Server.LOADING), "no replica that serves"),
-        (promoted(ME), "no replica that serves"),
+        (replica(NOTHING), "never completed a full sync"),
+        (replace(ME, server=Server.LOADING), "not a running replica"),
+        (promoted(ME), "not a running replica"),
         (replace(ME, primary_id=""), "owns no slots"),
         (replace(ME, owners=ME.owners[1:]), "owns no slots"),
     ],
@@ -100,36 +100,36 @@ def test_it_stands_in_where_only_its_shard_has_the_keys_of_its_first_slots() -> 
     down = replace(DOWN, slots=EMPTY)
     assert "owns no slots" in why(verdict(me, down, *VOTERS))
     sent = SlotSet.span(6000, 6000)
-    assert how(verdict(replace(me, importing=sent), replace(down, importing=sent), *VOTERS)) is How.FORCE
+    assert how(verdict(replace(me, importing=sent), replace(down, importing=sent), *VOTERS)) is FailoverOption.FORCE
 
 
 def test_it_waits_for_the_votes_and_then_takes_over() -> None:
-    assert how(verdict(ME, DOWN, *VOTERS)) is How.FORCE
-    assert "awaits the votes" in why(verdict(ME, DOWN, *VOTERS, forced_s=RULES.force_s - 0.1))
-    assert how(verdict(ME, DOWN, *VOTERS, forced_s=RULES.force_s)) is How.TAKEOVER
+    assert how(verdict(ME, DOWN, *VOTERS)) is FailoverOption.FORCE
+    assert "waiting for the election" in why(verdict(ME, DOWN, *VOTERS, forced_s=RULES.force_s - 0.1))
+    assert how(verdict(ME, DOWN, *VOTERS, forced_s=RULES.force_s)) is FailoverOption.TAKEOVER
 
 
 @pytest.mark.parametrize(
     ("others", "expected"),
     [
-        (VOTERS, How.FORCE),
-        (VOTERS[:1], How.FORCE),
-        ((), How.FORCE),
-        ((VOTERS[0], replace(VOTERS[1], server=Server.DOWN)), How.TAKEOVER),
-        ((replace(VOTERS[1], server=Server.DOWN),), How.TAKEOVER),
-        ((VOTERS[0], replace(VOTERS[1], server=Server.LOADING)), How.FORCE),
-        ((VOTERS[0], MemberStatus(P2, server=Server.UP, node_id="x" * 40)), How.TAKEOVER),
+        (VOTERS, FailoverOption.FORCE),
+        (VOTERS[:1], FailoverOption.FORCE),
+        ((), FailoverOption.FORCE),
+        ((VOTERS[0], replace(VOTERS[1], server=Server.DOWN)), FailoverOption.TAKEOVER),
+        ((replace(VOTERS[1], server=Server.DOWN),), FailoverOption.TAKEOVER),
+        ((VOTERS[0], replace(VOTERS[1], server=Server.LOADING)), FailoverOption.FORCE),
+        ((VOTERS[0], MemberStatus(P2, server=Server.UP, node_id="x" * 40)), FailoverOption.TAKEOVER),
     ],
 )
 def test_no_election_is_tried_where_most_primaries_are_known_to_be_down(
-    others: tuple[MemberStatus, ...], expected: How
+    others: tuple[MemberStatus, ...], expected: FailoverOption
 ) -> None:
     assert how(verdict(ME, DOWN, *others)) is expected
 
 
 def test_nobody_stands_in_where_another_owns_the_slots_by_now() -> None:
     heir = promoted(replica(live(), R0B))
-    assert "another owner" in why(verdict(ME, DOWN, heir, *VOTERS, down_s=1e6, forced_s=1e6))
+    assert "a new owner" in why(verdict(ME, DOWN, heir, *VOTERS, down_s=1e6, forced_s=1e6))
 
 
 @pytest.mark.parametrize(
@@ -143,15 +143,15 @@ def test_nobody_stands_in_where_another_owns_the_slots_by_now() -> None:
 )
 def test_with_an_old_picture_of_the_slots_only_votes_count(others: tuple[MemberStatus, ...]) -> None:
     dead = tuple(replace(tale, server=Server.DOWN) for tale in others)
-    assert how(verdict(ME, *dead)) is How.FORCE
-    assert "mustn't take over" in why(verdict(ME, *others, forced_s=RULES.force_s))
-    assert how(verdict(ME, *others, forced_s=RULES.again_s)) is How.FORCE
+    assert how(verdict(ME, *dead)) is FailoverOption.FORCE
+    assert "TAKEOVER is unsafe" in why(verdict(ME, *others, forced_s=RULES.force_s))
+    assert how(verdict(ME, *others, forced_s=RULES.again_s)) is FailoverOption.FORCE
 
 
 def test_a_primary_that_came_back_as_another_node_is_stood_in_for_whatever_that_is() -> None:
     for server in Server:
-        assert how(verdict(ME, MemberStatus(P0, server=server, node_id="x" * 40), *VOTERS)) is How.FORCE
-    assert how(verdict(replica(snapshot(1), synced=None), MemberStatus(P0), *VOTERS)) is How.FORCE
+        assert how(verdict(ME, MemberStatus(P0, server=server, node_id="x" * 40), *VOTERS)) is FailoverOption.FORCE
+    assert how(verdict(replica(snapshot(1), synced=None), MemberStatus(P0), *VOTERS)) is FailoverOption.FORCE
 
 
 BOTH = (R0, R0B)
@@ -179,7 +179,7 @@ def test_of_several_replicas_the_best_stands_in_and_only_that(first: MemberStatu
         # A place in another stream says nothing about this one.
         second = replace(second, data=replace(second.data, replication_id="x" * 40))
     here, there = pair(first, second)
-    assert how(here) is How.FORCE
+    assert how(here) is FailoverOption.FORCE
     assert how(there) is None
 
 
@@ -187,7 +187,7 @@ def test_a_better_copy_whose_server_is_down_is_waited_for() -> None:
     me = replica(snapshot(500), synced=None, replicas=BOTH)
     left = primary(NOTHING, replicas=BOTH)
     better = replica(snapshot(501), R0B, synced=None, server=Server.DOWN, replicas=BOTH)
-    assert "s0-2 comes before it" in why(verdict(me, left, better, *VOTERS, down_s=RULES.stuck_s - 0.1))
+    assert "s0-2 is a better candidate" in why(verdict(me, left, better, *VOTERS, down_s=RULES.stuck_s - 0.1))
     late = verdict(me, left, better, *VOTERS, down_s=RULES.stuck_s)
     assert isinstance(late, Promote)
     assert late.warning
@@ -198,14 +198,16 @@ def test_a_better_copy_that_is_not_ahead_of_the_primary_is_no_rival() -> None:
     # The lagging copy has a place, the log has none; but only the log is newer than the primary's snapshot.
     left = primary(snapshot(800), replicas=BOTH)
     lagging = replica(live(700), R0B, synced=False, replicas=BOTH)
-    assert how(verdict(replica(log(1000.0), synced=None, replicas=BOTH), left, lagging, *VOTERS)) is How.FORCE
+    assert (
+        how(verdict(replica(log(1000.0), synced=None, replicas=BOTH), left, lagging, *VOTERS)) is FailoverOption.FORCE
+    )
 
 
 @pytest.mark.parametrize(("synced", "silence_s"), [(True, RULES.silent_s), (False, RULES.absent_s)])
 def test_a_silent_replica_is_waited_for_as_long_as_it_may_have_more(*, synced: bool, silence_s: float) -> None:
     me = replica(live(), synced=synced, replicas=BOTH)
     left = primary(NOTHING, replicas=BOTH)
-    assert why(verdict(me, left, *VOTERS, down_s=silence_s - 0.1)) == "not heard yet: s0-2"
+    assert why(verdict(me, left, *VOTERS, down_s=silence_s - 0.1)) == "no status yet from s0-2"
     late = verdict(me, left, *VOTERS, down_s=silence_s)
     assert isinstance(late, Promote)
     assert late.warning
@@ -213,17 +215,17 @@ def test_a_silent_replica_is_waited_for_as_long_as_it_may_have_more(*, synced: b
 
 def test_a_replica_that_follows_another_is_no_rival() -> None:
     stranger = replace(replica(live(9999), R0B), primary_id=node_id(P1))
-    assert how(verdict(ME, DOWN, stranger, *VOTERS)) is How.FORCE
+    assert how(verdict(ME, DOWN, stranger, *VOTERS)) is FailoverOption.FORCE
 
 
 def test_old_owners_told_by_old_tables_stop_nothing() -> None:
     old = replace(VOTERS[0], owners=(Owner("x" * 40, None, 0, LAYOUT[0]),))
-    assert how(verdict(ME, DOWN, old, VOTERS[1], forced_s=RULES.force_s)) is How.TAKEOVER
+    assert how(verdict(ME, DOWN, old, VOTERS[1], forced_s=RULES.force_s)) is FailoverOption.TAKEOVER
 
 
 def test_lines_for_the_log() -> None:
-    assert str(verdict(ME, DOWN, *VOTERS)).startswith("it stands in for its primary (FORCE): ")
-    assert str(verdict(ME)).startswith("it doesn't stand in for its primary: ")
+    assert str(verdict(ME, DOWN, *VOTERS)).startswith("promoting self (CLUSTER FAILOVER FORCE): ")
+    assert str(verdict(ME)).startswith("not failing over: ")
 
 
 @pytest.mark.parametrize(
@@ -239,11 +241,11 @@ def test_a_replica_whose_server_does_not_answer_is_waited_for_like_a_silent_one(
     me = replica(live(), synced=synced, replicas=BOTH)
     left = primary(NOTHING, replicas=BOTH)
     busy = replica(data, R0B, server=server, replicas=BOTH)
-    assert why(verdict(me, left, busy, *VOTERS, down_s=silence_s - 0.1)) == "not heard yet: s0-2"
+    assert why(verdict(me, left, busy, *VOTERS, down_s=silence_s - 0.1)) == "no status yet from s0-2"
     late = verdict(me, left, busy, *VOTERS, down_s=silence_s)
     assert isinstance(late, Promote)
     assert late.warning
 
 
 def test_nobody_stands_in_with_data_of_which_nothing_is_known() -> None:
-    assert "isn't known what data it has" in why(verdict(replica(Data(Kind.UNKNOWN)), DOWN, *VOTERS))
+    assert "local data is unknown" in why(verdict(replica(Data(Kind.UNKNOWN)), DOWN, *VOTERS))

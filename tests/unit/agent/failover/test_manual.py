@@ -8,7 +8,7 @@ import pytest
 
 from tests.desired_states import group_state
 from tests.unit.agent.replication_statuses import LOG, ME, NOTHING, SECOND, THIRD, down, empty, primary, replica
-from valkeyctl.agent.failover.base import HEARD_S, StartAs, Told, Wait, start_as
+from valkeyctl.agent.failover.base import PEER_WAIT_S, StartAs, Told, Wait, start_as
 from valkeyctl.dataplane.candidates import Data
 from valkeyctl.dataplane.model import Member
 
@@ -40,7 +40,7 @@ def test_it_follows_who_is_the_primary_and_is_never_one_by_itself(told: Told, ab
 
 def test_those_that_are_silent_are_waited_for_only_for_a_moment() -> None:
     assert isinstance(start_as(TWO, down(), {}, 0.0, followed=False), Wait)
-    assert follow(start_as(TWO, down(), {}, HEARD_S, followed=False)) is None
+    assert follow(start_as(TWO, down(), {}, PEER_WAIT_S, followed=False)) is None
 
 
 def test_before_the_first_up_nobody_is_waited_for() -> None:
@@ -61,4 +61,4 @@ def test_the_only_member_waits_for_a_person_where_its_disk_was_lost() -> None:
 
 
 def test_a_replica_whose_instance_shrank_meanwhile_is_no_primary() -> None:
-    assert follow(start_as(ALONE, down(data=LOG), {}, HEARD_S, followed=True)) is None
+    assert follow(start_as(ALONE, down(data=LOG), {}, PEER_WAIT_S, followed=True)) is None

@@ -60,7 +60,7 @@ def test_a_former_primary_is_passed_over_until_it_has_copied_its_successor(monke
     """It was promoted with its old data when its successor was lost for some seconds, and that one copied it."""
     decider = SentinelMode(cast("Parts", SimpleNamespace(log=None)), lambda _deadline: "")
     told: list[int] = []
-    monkeypatch.setattr(decider, "_tell", lambda _why, command: told.append(command[-1]))
+    monkeypatch.setattr(decider, "_send", lambda _why, command: told.append(command[-1]))
     monkeypatch.setattr(decider, "_ask_after", lambda _pause_s: None)
 
     def step(link: str, priority: int) -> None:
@@ -69,7 +69,7 @@ def test_a_former_primary_is_passed_over_until_it_has_copied_its_successor(monke
 
     step("down", 100)
     assert told == [], "a replica whose link breaks stays a candidate"
-    decider._led_by = 3
+    decider._confirmed_epoch = 3
     step("down", 100)
     step("down", 0)
     step("down", 100)

@@ -51,6 +51,6 @@ def test_who_leads_a_failover_names_the_new_one_as_soon_as_it_has_the_epoch(
     told = f"ip old {server} master,failover_in_progress failover-state {state} config-epoch {epoch}"
     replies = [b"a" * 40, told.encode().split(), [f"ip new {server} slave,promoted".encode().split()], []]
     link = SimpleNamespace(ask=lambda *_commands: replies)
-    monkeypatch.setattr(sentinel_client, "signed_in", lambda *_where: nullcontext(link))
+    monkeypatch.setattr(sentinel_client, "connect", lambda *_where: nullcontext(link))
     found = sentinel_client.ask([Address("sentinel-0")], "any", [b"secret"], SentinelAddresses())
     assert (found.epoch, found.named) == (epoch, named)

@@ -24,14 +24,14 @@ from tests.unit.agent.replication_statuses import (
 from valkeyctl.agent.failover.base import StartAs, Told, Wait
 from valkeyctl.agent.failover.cluster_startup import RULES
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum, SentinelReply
-from valkeyctl.agent.failover.sentinel_rules import LOCATED_S, StartupState, is_hopeless, may_replace, start_as
+from valkeyctl.agent.failover.sentinel_rules import DISCOVERY_S, StartupState, is_failover_stuck, may_replace, start_as
 from valkeyctl.agent.member_status import MemberStatus, Server
 from valkeyctl.dataplane.candidates import Data, Kind
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.view import Role
 
 ALL = (ME, SECOND, THIRD)
-LONG_S = 3600.0
+BACKOFF_AFTER_S = 3600.0
 
 
 def council(named: str | None, answering: int = 3, *, failing_over: bool = False) -> SentinelQuorum:
@@ -88,7 +88,7 @@ def judged(say: str, data: str, tell: str, waited_s: float, *, persistent: bool 
 
 @pytest.mark.parametrize(("say", "data", "tell", "volumes"), EVERY, ids=[" / ".join(one) for one in EVERY])
 def test_every_combination(say: str, data: str, tell: str, volumes: str) -> None:
-    at_once, at_last = (judged(say, data, tell, s, persistent=VOLUMES[volumes]) for s in (0.0, LONG_S))
+    at_once, at_last = (judged(say, data, tell, s, persistent=VOLUMES[volumes]) for s in (0.0, BACKOFF_AFTER_S))
     assert isinstance(at_last, StartAs), "every wait ends by itself"
     names_me = say in ("all name me", "two name me")
     others_primary = tell in ("a primary", "two primaries")
@@ -102,7 +102,7 @@ def test_every_combination(say: str, data: str, tell: str, volumes: str) -> None
         assert not at_last.writable
         assert not (isinstance(at_once, StartAs) and at_once.writable)
     if say == "all name another":
-        assert at_last == StartAs("the Sentinels name it", SECOND)
+        assert at_last == StartAs("the Sentinels report it as the primary", SECOND)
         assert isinstance(at_once, Wait) is ((tell, data) in NAMED_FIRST), "it starts first, where nobody else runs"
     if names_me and (others_primary or ahead):
         assert isinstance(at_once, Wait), "its server stays down, so that the Sentinels fail over"
@@ -122,7 +122,9 @@ def test_nobody_is_asked_before_the_dataset_was_formed() -> None:
 
 def test_one_with_its_log_waits_less_for_those_that_are_silent() -> None:
     assert judged("all name me", "log", "one empty, one silent", RULES.log_s) == StartAs(
-        "the Sentinels name it, and nobody else is ahead; not heard: s0-1", writable=True, warning=True
+        "the Sentinels report this member as the primary, and no peer reports newer data; no status from s0-1",
+        writable=True,
+        warning=True,
     )
     assert isinstance(judged("all name me", "nothing", "one empty, one silent", RULES.log_s), Wait)
 
@@ -135,7 +137,7 @@ def test_one_that_has_all_lets_a_failover_happen_that_is_about_to_begin() -> Non
     assert not getattr(start_as(replace(late, waited_s=60.0)), "writable", True)
     for early in (
         replace(late, down_after_s=30.0),
-        replace(late, told={SECOND: down(SECOND, LOG), THIRD: down(THIRD, LOG)}),
+        replace(late, peers={SECOND: down(SECOND, LOG), THIRD: down(THIRD, LOG)}),
     ):
         assert getattr(start_as(early), "writable", False), "nobody takes over, or not soon"
 
@@ -159,7 +161,7 @@ def test_one_that_is_back_long_after_the_sentinels_found_nobody_runs_at_once() -
     assert isinstance(verdict, StartAs)
     assert not verdict.writable
     assert isinstance(start_as(replace(late, me=down(data=NOTHING))), Wait), "others have more, and are to be promoted"
-    assert isinstance(start_as(replace(late, told=TELL["a primary"])), Wait)
+    assert isinstance(start_as(replace(late, peers=TELL["a primary"])), Wait)
 
 
 def test_silent_members_are_waited_for_as_long_as_the_sentinels_may_need() -> None:
@@ -175,7 +177,7 @@ def test_one_whose_volume_is_lost_waits_for_those_that_may_have_everything() -> 
     alone = StartupState(down(data=NOTHING), {}, found, named, ALL, persistent=True, waited_s=RULES.stuck_s)
     assert isinstance(start_as(alone), Wait)
     assert start_as(replace(alone, persistent=False)).writable, "without volumes nobody has more"
-    assert isinstance(start_as(replace(alone, told={SECOND: empty(SECOND), THIRD: empty(THIRD)})), StartAs)
+    assert isinstance(start_as(replace(alone, peers={SECOND: empty(SECOND), THIRD: empty(THIRD)})), StartAs)
 
 
 def test_one_that_runs_and_loads_is_waited_for_longer_than_one_that_is_down() -> None:
@@ -199,7 +201,7 @@ def follows(primary: MemberStatus | None, waited_s: float = 0.0, **said: bool) -
     return start_as(StartupState(down(data=LOG), told, SentinelQuorum(words, 3), SECOND, ALL, waited_s=waited_s))
 
 
-STARTS = StartAs("the Sentinels name it", SECOND)
+STARTS = StartAs("the Sentinels report it as the primary", SECOND)
 
 
 def test_a_replica_waits_for_a_primary_that_is_about_to_start() -> None:
@@ -223,8 +225,8 @@ def test_a_replica_waits_until_the_sentinels_see_that_the_primary_is_back() -> N
 
 def test_a_replica_waits_for_a_primary_that_is_silent() -> None:
     """Its agent may just have started, at an address that is still to be learned."""
-    assert isinstance(follows(None, LOCATED_S / 2), Wait)
-    assert follows(None, LOCATED_S) == STARTS
+    assert isinstance(follows(None, DISCOVERY_S / 2), Wait)
+    assert follows(None, DISCOVERY_S) == STARTS
 
 
 @pytest.mark.parametrize(
@@ -292,7 +294,7 @@ def test_without_volumes_nobody_has_more_who_comes_back() -> None:
     at = StartupState(from_disk(ME, NOTHING), {}, found, named, ALL, waited_s=RULES.absent_s)
     assert may_replace(at)
     for told in ({}, {THIRD: empty(THIRD)}):
-        assert not may_replace(replace(at, told=told, waited_s=0.0)), "who is silent may run, with all the data"
+        assert not may_replace(replace(at, peers=told, waited_s=0.0)), "who is silent may run, with all the data"
 
 
 def test_a_replica_whose_copy_was_under_way_is_known_to_be_old() -> None:
@@ -318,7 +320,7 @@ def test_a_replica_without_a_whole_copy_gives_way_for_long_to_a_primary_that_has
 
 
 @pytest.mark.parametrize(
-    ("hopeless", "told", "say"),
+    ("stuck", "told", "say"),
     [
         (True, {SECOND: down(SECOND, LOG), THIRD: down(THIRD, LOG)}, "they fail over"),
         (False, {SECOND: down(SECOND, LOG), THIRD: down(THIRD, LOG)}, "all name me"),
@@ -327,9 +329,9 @@ def test_a_replica_without_a_whole_copy_gives_way_for_long_to_a_primary_that_has
         (False, {SECOND: down(SECOND, LOG)}, "they fail over"),
     ],
 )
-def test_a_failover_is_hopeless_while_nobody_runs_and_all_say_so(hopeless: bool, told: Told, say: str) -> None:  # noqa: FBT001
+def test_a_failover_is_hopeless_while_nobody_runs_and_all_say_so(stuck: bool, told: Told, say: str) -> None:  # noqa: FBT001
     found, named = SAY[say]
-    assert is_hopeless(StartupState(down(data=LOG), told, found, named, ALL)) is hopeless
+    assert is_failover_stuck(StartupState(down(data=LOG), told, found, named, ALL)) is stuck
 
 
 def test_a_running_server_that_follows_nobody_is_judged_by_what_it_loaded() -> None:

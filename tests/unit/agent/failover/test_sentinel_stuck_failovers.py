@@ -11,7 +11,13 @@ import pytest
 from valkeyctl.agent.client import Command, ErrorReply, Link
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover import sentinel_client
-from valkeyctl.agent.failover.sentinel_client import HOPELESS_S, OVERDUE_S, Failovers, SentinelQuorum, SentinelReply
+from valkeyctl.agent.failover.sentinel_client import (
+    OVERDUE_S,
+    STUCK_AFTER_S,
+    SentinelQuorum,
+    SentinelReply,
+    StuckFailovers,
+)
 from valkeyctl.dataplane.model import Address
 
 NAME = "test.ds"
@@ -60,28 +66,33 @@ class _Line:
 
 @pytest.fixture
 def sentinels(monkeypatch: pytest.MonkeyPatch) -> Sentinels:
-    monkeypatch.setattr(sentinel_client, "NOTICED_S", 0.0)
+    monkeypatch.setattr(sentinel_client, "COMMAND_PAUSE_S", 0.0)
     return Sentinels()
 
 
-def made(sentinels: Sentinels) -> Failovers:
-    return Failovers(sentinels.signed_in, Log(), sentinels.time)
+def made(sentinels: Sentinels) -> StuckFailovers:
+    return StuckFailovers(sentinels.signed_in, Log(), sentinels.time)
 
 
 def test_one_that_stays_hopeless_is_given_up_and_its_timeout_set_back(sentinels: Sentinels) -> None:
     told = made(sentinels)
-    for hopeless, seconds in ((True, HOPELESS_S / 2), (False, 0.1), (True, HOPELESS_S / 2), (True, HOPELESS_S / 2)):
-        told.end(NAME, council(failing_over=True), DECLARED_MS, hopeless=hopeless)
+    for stuck, seconds in (
+        (True, STUCK_AFTER_S / 2),
+        (False, 0.1),
+        (True, STUCK_AFTER_S / 2),
+        (True, STUCK_AFTER_S / 2),
+    ):
+        told.end(NAME, council(failing_over=True), DECLARED_MS, stuck=stuck)
         assert sentinels.told == []
         sentinels.clock += seconds
-    told.end(NAME, council(failing_over=True), DECLARED_MS, hopeless=True)
+    told.end(NAME, council(failing_over=True), DECLARED_MS, stuck=True)
     assert sentinels.told == [
-        ("s2", f"SENTINEL SET {NAME} failover-timeout {sentinel_client.SHORT_MS}"),
+        ("s2", f"SENTINEL SET {NAME} failover-timeout {sentinel_client.ABORT_TIMEOUT_MS}"),
         ("s2", f"SENTINEL SET {NAME} failover-timeout {DECLARED_MS}"),
     ]
 
 
-def _nothing(_told: Failovers) -> None: ...
+def _nothing(_told: StuckFailovers) -> None: ...
 
 
 @pytest.mark.parametrize(
@@ -89,11 +100,11 @@ def _nothing(_told: Failovers) -> None: ...
     [
         pytest.param(_nothing, council(failing_over=True, agreed=True), id="they fail over"),
         pytest.param(_nothing, council(), id="it isn't down any more"),
-        pytest.param(Failovers.forget, council(agreed=True), id="there was a primary"),
+        pytest.param(StuckFailovers.forget, council(agreed=True), id="there was a primary"),
     ],
 )
 def test_one_that_is_overdue_is_asked_for_once(
-    sentinels: Sentinels, between: Callable[[Failovers], None], found: SentinelQuorum
+    sentinels: Sentinels, between: Callable[[StuckFailovers], None], found: SentinelQuorum
 ) -> None:
     told = made(sentinels)
     told.begin(NAME, council(agreed=True), lambda: True)

@@ -10,8 +10,7 @@ from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, chan
 from tests.unit.dataplane.sentinel.views import SPEC as WATCHED
 from tests.unit.dataplane.sentinel.views import monitoring
 from tests.unit.dataplane.sentinel.world import formed as watched
-from valkeyctl.dataplane.replication.conditions import ENDPOINTS, report, together
-from valkeyctl.dataplane.sentinel.conditions import report as report_sentinels
+from valkeyctl.dataplane.replication.conditions import ENDPOINTS, report, report_sentinels, together
 from valkeyctl.dataplane.view import Condition, Phase, Status
 
 SERVERS = report(SPEC, formed().view())
@@ -64,8 +63,8 @@ def test_a_primary_that_is_left_alone_and_refuses_writes_is_told() -> None:
     alone = gone(gone(formed().view(), B), C)
     assert "TakesWrites" not in {one.type for one in report(SPEC, alone).conditions}, "it takes them"
     told = report(SPEC, change(alone, A, in_touch=0)).condition("TakesWrites")
-    assert (told.status, told.reason) == (Status.FALSE, "NoReplicaInTouch")
-    assert "s0-0 answers NOREPLICAS" in told.message
+    assert (told.status, told.reason) == (Status.FALSE, "NotEnoughReplicas")
+    assert "s0-0 rejects writes with NOREPLICAS" in told.message
     assert "`minReplicasToWrite: 0`" in told.message
     replica = change(formed().view(), B, in_touch=0)
     assert "TakesWrites" not in {one.type for one in report(SPEC, replica).conditions}, "nobody writes to it"

@@ -125,18 +125,18 @@ def test_the_replica_with_most_of_the_stream_becomes_the_primary() -> None:
 
 
 def test_the_former_primary_is_given_a_while_to_come_back() -> None:
-    assert "it answers, or stays away" in waits(gone(formed().view(), A, for_s=1.0))
+    assert "it responds or times out" in waits(gone(formed().view(), A, for_s=1.0))
     assert actions(gone(formed().view(), A, for_s=1.0), replace(SPEC, patience_s=0.0)) == (Promote(B),)
 
 
 def test_a_replica_that_did_not_answer_is_given_a_while_too() -> None:
     view = silent(gone(formed().view(), A), C, for_s=1.0)
-    assert "s0-2: wait until it answers, or stays away" in waits(view)
+    assert "s0-2: wait until it responds or times out" in waits(view)
     assert actions(silent(gone(formed().view(), A), C)) == (Promote(B),)
 
 
 def test_nobody_is_promoted_while_others_reach_who_does_not_answer_us() -> None:
-    assert "others reach it, so it may be the primary" in waits(silent(formed().view(), A))
+    assert "it is running and may be the primary" in waits(silent(formed().view(), A))
 
 
 @pytest.mark.parametrize("why", [Why.AUTH_FAILED, Why.RIGHT_MISSING])
@@ -144,7 +144,7 @@ def test_nobody_is_promoted_beside_a_server_that_does_not_let_us_in(why: Why) ->
     view = silent(formed().view(), A, why)
     for member in (B, C):
         view = change(view, member, link=DOWN, cut_off_s=60)
-    assert "one that doesn't may be it" in blocked(view).reason
+    assert "a member that cannot be queried may be" in blocked(view).reason
 
 
 def test_an_empty_replica_is_not_promoted_while_another_has_data() -> None:
@@ -165,7 +165,7 @@ def test_disks_of_unknown_age_wait_for_those_that_may_be_newer() -> None:
     view = gone(formed().view(), A, for_s=9999.0)
     for member in (B, C):
         view = change(view, member, link=NEVER, cut_off_s=None)
-    assert "its data may be newer than what is there" in waits(view, persistent)
+    assert "it may have newer data" in waits(view, persistent)
     assert actions(view, replace(persistent, accept_data_loss=True)) == (Promote(B),)
     # Without volumes a Pod that is gone has taken its data along.
     assert actions(view) == (Promote(B),)
@@ -177,8 +177,8 @@ def test_consent_to_go_on_without_who_is_lost_gives_up_nobody_who_still_loads() 
     view = gone(formed().view(), A, for_s=9999.0)
     followed = silent(view, C, Why.LOADING, for_s=9999.0)
     from_disk = change(followed, B, link=NEVER, cut_off_s=None)
-    assert "s0-2: wait until it answers" in waits(from_disk, consent)
-    assert "s0-0: wait until it answers" not in waits(from_disk, consent)
+    assert "s0-2: wait until it responds" in waits(from_disk, consent)
+    assert "s0-0: wait until it responds" not in waits(from_disk, consent)
     assert actions(followed, consent) == (Promote(B),), "it had all that there was"
 
 
@@ -231,7 +231,7 @@ def test_a_snapshot_without_a_place_may_be_newer_than_the_disk_of_a_replica_that
     disk = {"role": Role.REPLICA, "upstream": name(C), "link": NEVER, "cut_off_s": None, "established": False}
     view = change(formed(spec).view(), B, **disk)
     view = change(view, A, **disk, history=History("f" * 40, 0), replicas=(), keys=90)
-    assert "nothing tells whose data is newest: s0-0 (90 keys), s0-1 (3 keys)" in blocked(view, spec).reason
+    assert "cannot be determined: s0-0 (90 keys), s0-1 (3 keys)" in blocked(view, spec).reason
     assert actions(view, replace(spec, accept_data_loss=True)) == (Promote(A),)
     followed = change(view, B, link=DOWN, cut_off_s=5)
     assert actions(followed, spec) == (Promote(B),), "it had all until the former primary ended"
@@ -253,13 +253,13 @@ def test_of_data_with_nothing_in_common_a_person_has_to_choose() -> None:
         view = change(view, member, role=Role.REPLICA, upstream=name(member), link=DOWN, cut_off_s=60)
         view = change(view, member, history=History(other * 40, 500), established=False)
     error = blocked(view)
-    assert "nothing tells whose data is newest: s0-0 (3 keys), s0-1 (3 keys), s0-2 (3 keys)" in error.reason
-    assert error.remedy.startswith("Make the one that counts the primary")
+    assert "cannot be determined: s0-0 (3 keys), s0-1 (3 keys), s0-2 (3 keys)" in error.reason
+    assert error.remedy.startswith("Run REPLICAOF NO ONE")
     # The one that is still away may be the former primary.
     away = plan(replace(SPEC, persistent=True), gone(view, A))
     assert isinstance(away, Round)
     assert away.blocked is not None
-    assert away.blocked.remedy.startswith("Wait for s0-0, which may come back with the newest.")
+    assert away.blocked.remedy.startswith("Wait for s0-0, which may return with the newest data.")
     more = change(view, C, keys=4)
     assert actions(more, replace(SPEC, accept_data_loss=True)) == (Promote(C),)
 
@@ -275,8 +275,8 @@ def test_a_dataset_that_replicates_somebody_else_is_not_cut_loose() -> None:
 
 def test_where_sentinels_decide_nobody_is_promoted_and_no_role_is_handed_over() -> None:
     elsewhere = replace(SPEC, decided_elsewhere=True, primary=2)
-    assert "it is decided who the primary is" in waits(gone(formed().view(), A), elsewhere)
-    assert "it can take the primary's role over" in waits(formed().view(), elsewhere)
+    assert "a primary is elected" in waits(gone(formed().view(), A), elsewhere)
+    assert "it is ready for a switchover" in waits(formed().view(), elsewhere)
     # A new dataset has nobody yet to decide it.
     blank = World(SPEC)
     for server in blank.all:
@@ -301,7 +301,7 @@ def test_a_stray_is_attached_again_and_what_it_took_is_told() -> None:
     assert "DROPPED" not in actions(world.view())[0].describe()
     world.write(B)
     (step,) = actions(world.view())
-    assert "THE 10 BYTES OF WRITES THAT IT TOOK BY ITSELF since they parted ARE DROPPED" in step.describe()
+    assert "DATA LOSS: discards 10 bytes" in step.describe()
 
 
 def test_the_recorded_primary_stays_even_if_others_follow_the_stray() -> None:
@@ -315,7 +315,7 @@ def test_the_recorded_primary_stays_even_if_others_follow_the_stray() -> None:
     assert actions(view) == (Demote(A, B, name(B)),)
     assert actions(view, replace(SPEC, last_primary=0)) == (Demote(B, A, name(A)), Replicate(C, A, name(A)))
     found = report(SPEC, view)
-    assert found.condition("OnePrimary").message == "s0-0, s0-1 are primaries; s0-1 stays"
+    assert found.condition("OnePrimary").message == "s0-0, s0-1 are primaries; s0-1 keeps the role"
 
 
 def test_without_a_record_or_a_follower_a_person_decides_unless_one_has_it_all() -> None:
@@ -330,7 +330,7 @@ def test_without_a_record_or_a_follower_a_person_decides_unless_one_has_it_all()
     assert "s0-0 and s0-1 are primaries" in error.reason
     assert actions(world.view(), replace(spec, accept_data_loss=True)) == (Demote(B, A, name(A)),)
     decided = replace(spec, decided_elsewhere=True)
-    assert "it is decided who of s0-0 and s0-1 is the primary" in waits(world.view(), decided)
+    assert "one of s0-0 and s0-1 is elected primary" in waits(world.view(), decided)
     assert actions(world.view(), replace(decided, last_primary=1)) == (Demote(A, B, name(B)),)
 
 
@@ -355,17 +355,17 @@ def test_other_data_on_a_second_primary_is_left_to_a_person() -> None:
     other.announces, other.log = True, (1, 2)
     spec = replace(SPEC, last_primary=0)
     error = blocked(world.view(), spec)
-    assert "s0-1 is a second primary and holds 2 keys that have nothing in common" in error.reason
+    assert "s0-1 is a second primary with 2 keys" in error.reason
     assert actions(world.view(), replace(spec, accept_data_loss=True)) == (Demote(B, A, name(A)),)
     theirs = replace(spec, decided_elsewhere=True, formed=True)
-    assert "it is demoted by who made s0-0 the primary" in waits(world.view(), theirs), "in any case, and soon"
+    assert "the failover that promoted s0-0 demotes it" in waits(world.view(), theirs), "in any case, and soon"
 
 
 def test_nobody_is_taken_from_a_primary_that_only_we_cannot_reach() -> None:
     world = formed()
     stray(world, B)
     view = silent(world.view(), A)
-    assert "others follow it, so it may be the primary" in waits(view)
+    assert "it has connected replicas and may be the primary" in waits(view)
     assert Replicate(C, B, name(B)) in actions(view, replace(SPEC, last_primary=1))
 
 
@@ -412,7 +412,7 @@ def test_keys_are_not_copied_away_by_an_empty_primary() -> None:
     assert isinstance(what, Round)
     assert what.actions == (Replicate(C, A, name(A)),)
     assert what.blocked is not None
-    assert "s0-1 holds 2 keys, and s0-0, the primary, is empty and never had them" in what.blocked.reason
+    assert "s0-1 has 2 keys that a sync from the empty primary s0-0 would erase" in what.blocked.reason
 
 
 def test_a_replica_that_is_behind_is_waited_for() -> None:
@@ -425,8 +425,8 @@ def test_a_replica_that_is_behind_is_waited_for() -> None:
 
 def test_a_server_of_another_kind_or_a_twin_is_refused_before_anything_else() -> None:
     view = change(formed().view(), B, upstream=name(C))
-    assert "s0-2 runs in cluster mode" in blocked(change(view, C, cluster_mode=True)).reason
-    assert "one and the same server" in blocked(change(view, C, run_id=view.nodes[B].run_id)).reason
+    assert "s0-2 (Pod t-s0-2) runs in cluster mode" in blocked(change(view, C, cluster_mode=True)).reason
+    assert "the same run_id" in blocked(change(view, C, run_id=view.nodes[B].run_id)).reason
 
 
 # --- handovers -------------------------------------------------------------------------------------------------------
@@ -440,7 +440,7 @@ def test_the_role_goes_to_who_is_wished_for_as_the_primary_lists_it() -> None:
 @pytest.mark.parametrize("facts", [{"link": DOWN}, {"link": ReplicaLink(up=True, syncing=True, was_up=True)}])
 def test_the_role_goes_to_nobody_who_is_not_in_sync(facts: dict[str, object]) -> None:
     view = change(formed().view(), C, **facts)
-    assert "it can take the primary's role over" not in waits(view)
+    assert "it is ready for a switchover" not in waits(view)
     assert "it is in sync" in waits(view, replace(SPEC, primary=2))
 
 
@@ -458,7 +458,7 @@ def test_a_leaving_primary_hands_over_first_and_leaving_members_are_left_alone()
     world.settle()
     assert actions(world.view(), replace(away, leaving=(C,))) == (Switchover(C, A, name(A)),)
     found = report(replace(away, leaving=(C,)), world.view())
-    assert found.condition("OnePrimary").reason == "PrimaryLeaves"
+    assert found.condition("OnePrimary").reason == "PrimaryLeaving"
 
 
 def test_while_a_handover_is_under_way_nothing_else_is_done() -> None:
@@ -466,15 +466,15 @@ def test_while_a_handover_is_under_way_nothing_else_is_done() -> None:
     stuck = change(formed().view(), A, handover=SwitchoverState.WAITING)
     stuck = change(stuck, C, upstream=name(B))
     assert actions(stuck, spec) == (AbortSwitchover(A),)
-    assert "its handover ends" in waits(stuck, replace(spec, decided_elsewhere=True))
+    assert "its switchover completes" in waits(stuck, replace(spec, decided_elsewhere=True))
 
 
 def test_a_primary_that_stepped_back_takes_its_role_again_only_if_the_other_has_not_taken_it() -> None:
     view = change(formed().view(), A, role=Role.REPLICA, upstream=name(B), link=DOWN, handover=SwitchoverState.RUNNING)
     assert actions(view) == (AbortSwitchover(A),)
     taken = change(view, B, role=Role.PRIMARY, upstream=None, link=None)
-    assert "its handover ends" in waits(taken)
-    assert "its handover ends" in waits(silent(view, B, for_s=1.0))
+    assert "its switchover completes" in waits(taken)
+    assert "its switchover completes" in waits(silent(view, B, for_s=1.0))
     assert actions(silent(view, B)) == (AbortSwitchover(A),)
     assert actions(gone(view, B)) == (AbortSwitchover(A),)
 
@@ -503,5 +503,5 @@ def test_streams_are_chained_over_what_others_remember() -> None:
 
 def test_a_spec_that_makes_no_sense_is_refused() -> None:
     for wrong in ({"replicas": 6}, {"replicas": 1, "primary": 2}, {"replicas": 1, "leaving": (B,)}):
-        with pytest.raises(ValueError, match=r"can't be leaving|there is no member|replicas must be"):
+        with pytest.raises(ValueError, match=r"cannot be leaving|is not a member|replicas must be"):
             ReplicationSpec("t", **wrong)  # type: ignore[arg-type]

@@ -170,7 +170,7 @@ def test_what_every_copy_had_when_all_went_is_there_afterwards(
         assert_at_the_goal(world)
     else:
         assert isinstance(ended, Blocked)
-        assert "every disk came back empty" in ended.reason
+        assert "every volume is now empty" in ended.reason
 
 
 @pytest.mark.parametrize("replicas", [0, 1, 2, 5])

@@ -17,8 +17,8 @@ from tests.unit.dataplane.sentinel.views import (
 from tests.unit.dataplane.sentinel.world import NAME, address, formed, member, spec_of
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.plan import Blocked, Done, Round
+from valkeyctl.dataplane.replication.conditions import AGREE, report_sentinels
 from valkeyctl.dataplane.sentinel import steps
-from valkeyctl.dataplane.sentinel.conditions import AGREE, report
 from valkeyctl.dataplane.sentinel.model import Parameters, SentinelsView, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
 from valkeyctl.dataplane.sentinel.state import SentinelState
@@ -65,7 +65,7 @@ def test_nobody_is_told_anew_while_most_are_silent() -> None:
     assert what.actions == ()
 
 
-@pytest.mark.parametrize("at_most", ["down", "agreed_down", "failing_over"])
+@pytest.mark.parametrize("at_most", ["down", "objectively_down", "failing_over"])
 def test_a_failover_is_never_disturbed(at_most: str) -> None:
     """Between the death of a primary and the word of who is the next, nobody is told anything."""
     world = formed()
@@ -86,7 +86,7 @@ def test_while_a_sentinel_or_a_server_says_that_it_fails_over_nothing_is_done(or
     what = plan(world.spec, busy)
     assert isinstance(what, Round)
     assert what.actions == ()
-    assert report(world.spec, busy).condition(AGREE).reason == "FailingOver"
+    assert report_sentinels(world.spec, busy).condition(AGREE).reason == "FailingOver"
 
 
 def two_primaries(newer: int, older: int) -> SentinelsView:
@@ -126,9 +126,9 @@ def test_two_primaries_without_a_word_are_for_a_person() -> None:
         view = monitoring(view, ordinal, address=STRANGER)
     what = plan(world.spec, view)
     assert isinstance(what, Blocked)
-    assert "all call themselves primary" in what.reason
+    assert "all report the primary role" in what.reason
     assert "s0-0" in what.reason
-    assert report(world.spec, view).condition(AGREE).reason == "NoPrimary"
+    assert report_sentinels(world.spec, view).condition(AGREE).reason == "NoPrimary"
 
 
 def test_an_empty_server_is_not_taken_for_the_primary_while_the_monitored_one_is_silent() -> None:
@@ -166,4 +166,4 @@ def test_a_role_that_moved_is_followed_only_when_the_choice_is_sure() -> None:
     for step in actions(world):
         world.take(step)
     world.settle()
-    assert actions(world) == (steps.Follow(sentinel(0), NAME, member(2)),)
+    assert actions(world) == (steps.FollowPrimary(sentinel(0), NAME, member(2)),)

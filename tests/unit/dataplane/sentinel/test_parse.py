@@ -43,16 +43,16 @@ def test_a_sentinel_s_answers() -> None:
     assert monitored is not None
     assert monitored.address == Address("t-s0-0.t", 6379)
     assert (monitored.config_epoch, monitored.quorum, monitored.parameters) == (7, 2, Parameters(2000, 9000, 3))
-    assert (monitored.down, monitored.agreed_down) == (True, True)
-    assert (monitored.linked, monitored.failing_over, monitored.answered_ms) == (False, True, 20)
+    assert (monitored.down, monitored.objectively_down) == (True, True)
+    assert (monitored.linked, monitored.failing_over, monitored.ping_age_ms) == (False, True, 20)
     assert monitored.failover_state == "reconf_slaves"
-    assert (monitored.run_id, monitored.told_ms) == ("x", 80)
-    assert told.asks_every_ms == 10_000
+    assert (monitored.run_id, monitored.info_age_ms) == ("x", 80)
+    assert told.info_period_ms == 10_000
     (replica,) = told.replicas
     assert (replica.address, replica.down, replica.linked) == (Address("t-s0-1.t", 6379), True, True)
-    assert (replica.answered_ms, replica.told_ms, replica.link_down_ms, replica.offset) == (30, 40, 60, 55)
+    assert (replica.ping_age_ms, replica.info_age_ms, replica.link_down_ms, replica.offset) == (30, 40, 60, 55)
     (other,) = told.others
-    assert (other.sentinel_id, other.heard_ms, other.down, other.linked) == ("b" * 40, 70, False, True)
+    assert (other.sentinel_id, other.hello_age_ms, other.down, other.linked) == ("b" * 40, 70, False, True)
 
 
 @pytest.mark.parametrize(
@@ -87,12 +87,12 @@ def test_what_a_sentinel_may_refuse() -> None:
     told = observe.sentinel_view(AT, [INFO, ID, None, None, None, None, PACE], dict.fromkeys(range(2, 6), unknown))
     assert told.monitored is None
     few = "the server returned an error: NOQUORUM 1 usable Sentinels. Not enough"
-    assert observe.may_be_refused(5, few)
+    assert observe.is_expected_error(5, few)
     assert (
-        observe.sentinel_view(AT, [*REPLIES[:5], None, PACE], {5: few}).quorum_told == "1 usable Sentinels. Not enough"
+        observe.sentinel_view(AT, [*REPLIES[:5], None, PACE], {5: few}).quorum_error == "1 usable Sentinels. Not enough"
     )
-    assert not observe.may_be_refused(5, "the server returned an error: something else")
-    assert not observe.may_be_refused(1, unknown)
+    assert not observe.is_expected_error(5, "the server returned an error: something else")
+    assert not observe.is_expected_error(1, unknown)
 
 
 @pytest.mark.parametrize("index", range(5))

@@ -36,7 +36,7 @@ def test_an_up_waits_until_each_sentinel_reaches_the_replicas(facts: dict[str, b
 
 @pytest.mark.parametrize(
     ("ids", "reason"),
-    [({1: id_of(9)}, "has the id"), ({1: id_of(1)}, "")],
+    [({1: id_of(9)}, "has the Sentinel ID"), ({1: id_of(1)}, "")],
     ids=["another id", "the declared id"],
 )
 def test_ids_are_verified(ids: dict[int, str], reason: str) -> None:
@@ -51,4 +51,4 @@ def test_two_sentinels_with_one_id_are_refused() -> None:
     what = plan(world.spec, view)
     blocked = what if isinstance(what, Blocked) else what.blocked if isinstance(what, Round) else None
     assert blocked is not None
-    assert "shares the id" in blocked.reason
+    assert "shares the ID" in blocked.reason

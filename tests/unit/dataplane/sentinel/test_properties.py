@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from tests.unit.dataplane.sentinel.world import Server, Watch, World, address, member, spec_of
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.plan import Done, Round
-from valkeyctl.dataplane.sentinel.conditions import report
+from valkeyctl.dataplane.replication.conditions import report_sentinels
 from valkeyctl.dataplane.sentinel.model import Parameters, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
 
@@ -79,7 +79,7 @@ def test_any_part_of_any_plan_is_safe_and_the_goal_is_reached(world: World, data
             world.settle()
     else:
         raise AssertionError(f"no end: {plan(world.spec, world.view())}")
-    found = report(world.spec, world.view())
+    found = report_sentinels(world.spec, world.view())
     assert found.ready
     assert all(condition.status.value == "True" for condition in found.conditions)
     assert found.primary == member(world.primary)

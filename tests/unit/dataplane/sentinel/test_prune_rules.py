@@ -26,7 +26,7 @@ from valkeyctl.dataplane.sentinel.plan import plan
 
 def test_who_is_refused_by_another_sentinel_finds_it_anew_one_at_a_time() -> None:
     def refused(told: SentinelView) -> SentinelView:
-        others = (replace(one, down=True, refuses=one.sentinel_id == id_of(1)) for one in told.others)
+        others = (replace(one, down=True, rejects=one.sentinel_id == id_of(1)) for one in told.others)
         return replace(told, others=tuple(others))
 
     view = with_sentinel(with_sentinel(formed().view(), 0, refused), 2, refused)
@@ -58,7 +58,7 @@ UNWELL: list[tuple[str, Callable[[SentinelsView], SentinelsView]]] = [
     ("a silent Sentinel", lambda v: silent_sentinel(v, 1)),
     ("an absent server", lambda v: without_server(v, 2)),
     ("a primary that one calls down", lambda v: monitoring(v, 1, down=True)),
-    ("a primary that most call down", lambda v: monitoring(v, 1, down=True, agreed_down=True)),
+    ("a primary that most call down", lambda v: monitoring(v, 1, down=True, objectively_down=True)),
     ("no quorum", lambda v: with_sentinel(v, 1, lambda s: replace(s, reaches_quorum=False))),
     ("TILT", lambda v: with_sentinel(v, 1, lambda s: replace(s, in_tilt=True))),
     ("one that doesn't know the others", lambda v: with_sentinel(v, 1, lambda s: replace(s, others=()))),
@@ -101,7 +101,7 @@ def test_who_is_alive_is_not_forgotten_in_vain() -> None:
     world = formed()
 
     def change(told: SentinelView) -> SentinelView:
-        other = replace(told.others[0], sentinel_id="e" * 40, heard_ms=300)
+        other = replace(told.others[0], sentinel_id="e" * 40, hello_age_ms=300)
         replica = replace(told.replicas[0], address=STRANGER)
         return replace(told, others=(*told.others, other), replicas=(*told.replicas, replica))
 

@@ -12,16 +12,16 @@ from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.sentinel.model import Monitored, Parameters, SentinelSpec, sentinel
 
 BAD: list[tuple[str, Callable[[], object]]] = [
-    ("can't be a monitored name", lambda: SentinelSpec("*", SPEC.servers, 3, 2)),
+    ("invalid monitored name", lambda: SentinelSpec("*", SPEC.servers, 3, 2)),
     ("no servers", lambda: SentinelSpec(NAME, {}, 3, 2)),
     ("at least 2 of 3", lambda: SentinelSpec(NAME, SPEC.servers, 3, 1)),
     ("must be 1 to 3", lambda: SentinelSpec(NAME, SPEC.servers, 3, 4)),
     ("at least one Sentinel", lambda: SentinelSpec(NAME, SPEC.servers, 0, 1)),
-    ("no declared server", lambda: spec_of(wanted=member(9))),
-    ("declared and leaving", lambda: spec_of(leaving=(sentinel(1),))),
+    ("not a server in the spec", lambda: spec_of(wanted=member(9))),
+    ("in the spec and leaving", lambda: spec_of(leaving=(sentinel(1),))),
     ("40 hexadecimal", lambda: spec_of(ids={0: "short"})),
-    ("the same id", lambda: spec_of(ids={0: id_of(0), 1: id_of(0)})),
-    ("at least 1 each", lambda: spec_of(parameters=Parameters(0))),
+    ("IDs must be unique", lambda: spec_of(ids={0: id_of(0), 1: id_of(0)})),
+    ("must be at least 1", lambda: spec_of(parameters=Parameters(0))),
 ]
 
 
@@ -35,4 +35,4 @@ def test_what_cannot_be_declared(told: str, make: Callable[[], object]) -> None:
 def test_names_are_compared_as_names() -> None:
     assert Address("A.svc.", 1).is_same(Address("a.svc", 1))
     assert not Address("a", 1).is_same(Address("a", 2))
-    assert Monitored(address(0), 2, 0, Parameters()).is_calm
+    assert Monitored(address(0), 2, 0, Parameters()).is_healthy

@@ -20,9 +20,9 @@ ALL_STEPS: list[steps.Action] = [
     steps.SetQuorum(sentinel(0), NAME, 2),
     steps.SetAuth(sentinel(0), NAME, "watcher"),
     steps.Reset(sentinel(0), NAME, ("replica lost:6379",)),
-    steps.Follow(sentinel(0), NAME, member(1)),
+    steps.FollowPrimary(sentinel(0), NAME, member(1)),
     steps.SetPriority(member(0), 100),
-    steps.AskServers(sentinel(0), 1000),
+    steps.SetInfoPeriod(sentinel(0), 1000),
 ]
 
 
@@ -38,7 +38,7 @@ def test_every_step_says_where_and_what_and_needs_a_listed_right(step: steps.Act
 @pytest.mark.parametrize(
     "step",
     [
-        steps.Coordinate(sentinel(0), NAME, member(0), member(1)),
+        steps.CoordinatedSwitchover(sentinel(0), NAME, member(0), member(1)),
         steps.Switchover(member(0), NAME, member(1), address(1), sentinel(0), 2000),
     ],
 )

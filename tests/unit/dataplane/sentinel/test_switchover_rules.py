@@ -9,8 +9,8 @@ import pytest
 from tests.unit.dataplane.sentinel.views import actions, monitoring, remembering, with_sentinel, with_server
 from tests.unit.dataplane.sentinel.world import NAME, formed, member, spec_of
 from valkeyctl.dataplane.plan import Blocked, Done, Round
+from valkeyctl.dataplane.replication.conditions import AGREE, report_sentinels
 from valkeyctl.dataplane.sentinel import steps
-from valkeyctl.dataplane.sentinel.conditions import AGREE, report
 from valkeyctl.dataplane.sentinel.model import SentinelView, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
 from valkeyctl.dataplane.view import ReplicaLink
@@ -21,7 +21,7 @@ def test_no_role_is_handed_over_while_the_sentinels_are_about_to_fail_over() -> 
     world.spec = replace(world.spec, wanted=member(1))
     view = world.view()
     for ordinal in range(2):
-        view = monitoring(view, ordinal, down=True, agreed_down=True)
+        view = monitoring(view, ordinal, down=True, objectively_down=True)
     what = plan(world.spec, view)
     assert isinstance(what, Round)
     assert what.actions == ()
@@ -37,8 +37,11 @@ def test_no_role_is_handed_over_by_a_sentinel_that_nobody_could_elect() -> None:
     view = with_sentinel(world.view(), 0, change)
     what = plan(world.spec, view)
     assert isinstance(what, Round)
-    assert [step.member for step in what.actions if isinstance(step, steps.Coordinate)] == [sentinel(1)]
-    assert "sentinel-0 doesn't know sentinel-1, sentinel-2" in report(world.spec, view).condition(AGREE).message
+    assert [step.member for step in what.actions if isinstance(step, steps.CoordinatedSwitchover)] == [sentinel(1)]
+    assert (
+        "sentinel-0 has not discovered sentinel-1, sentinel-2"
+        in report_sentinels(world.spec, view).condition(AGREE).message
+    )
 
 
 def test_no_role_is_handed_to_a_replica_far_behind() -> None:
@@ -50,14 +53,15 @@ def test_no_role_is_handed_to_a_replica_far_behind() -> None:
 
 
 @pytest.mark.parametrize(
-    ("version", "kind"), [("9.1.2", steps.Coordinate), ("8.1.8", steps.Switchover), ("9.1.0", steps.Switchover)]
+    ("version", "kind"),
+    [("9.1.2", steps.CoordinatedSwitchover), ("8.1.8", steps.Switchover), ("9.1.0", steps.Switchover)],
 )
 def test_a_handover_makes_its_choice_sure_before(version: str, kind: type[steps.Action]) -> None:
     world = formed(version=version)
     world.spec = replace(world.spec, wanted=member(2))
     first = actions(world)
     assert first[0] == steps.SetPriority(member(1), 101), "the primary is no candidate"
-    assert first[1:] == tuple(steps.AskServers(sentinel(one), 1000) for one in range(3)), "they hear of it soon"
+    assert first[1:] == tuple(steps.SetInfoPeriod(sentinel(one), 1000) for one in range(3)), "they hear of it soon"
     for one in first:
         world.take(one)
     assert actions(world) == (), "the Sentinels have yet to hear of it"
@@ -68,7 +72,7 @@ def test_a_handover_makes_its_choice_sure_before(version: str, kind: type[steps.
     world.settle()
     assert [s.describe() for s in actions(world)] == [
         "s0-1: set replica-priority 100",
-        *(f"sentinel-{one}: ask the servers every 10 s" for one in range(3)),
+        *(f"sentinel-{one}: poll the servers with INFO every 10 s" for one in range(3)),
     ]
 
 
@@ -84,7 +88,7 @@ def test_what_sentinels_remember_of_an_earlier_choice_is_no_base_for_the_next() 
 def test_with_one_replica_there_is_no_choice_to_be_made_sure() -> None:
     world = formed(spec_of(members=2))
     world.spec = replace(world.spec, wanted=member(1))
-    assert actions(world) == (steps.Coordinate(sentinel(0), NAME, member(0), member(1)),)
+    assert actions(world) == (steps.CoordinatedSwitchover(sentinel(0), NAME, member(0), member(1)),)
 
 
 def test_priorities_left_by_a_run_that_died_are_set_back() -> None:

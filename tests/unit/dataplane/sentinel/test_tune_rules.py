@@ -10,9 +10,9 @@ from tests.unit.dataplane.sentinel.views import SPEC, actions, monitoring, remem
 from tests.unit.dataplane.sentinel.world import NAME, formed, spec_of
 from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.plan import Done, Round
+from valkeyctl.dataplane.replication.conditions import report_sentinels
 from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.apply import commands_of
-from valkeyctl.dataplane.sentinel.conditions import report
 from valkeyctl.dataplane.sentinel.model import Parameters, SentinelsView, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
 
@@ -25,7 +25,7 @@ def test_differing_parameters_are_set() -> None:
     assert actions(world) == (steps.SetParameters(sentinel(2), NAME, Parameters(2000, 9000, 1)),)
 
 
-@pytest.mark.parametrize("facts", [{"linked": False}, {"down": True}, {"answered_ms": 3000}])
+@pytest.mark.parametrize("facts", [{"linked": False}, {"down": True}, {"ping_age_ms": 3000}])
 def test_who_cannot_reach_a_living_primary_is_told_with_what_to_sign_in(facts: dict[str, int]) -> None:
     world = formed()
     view = monitoring(world.view(), 1, **facts)
@@ -41,12 +41,12 @@ def test_who_cannot_reach_a_living_primary_is_told_with_what_to_sign_in(facts: d
 def test_who_is_refused_by_a_living_replica_is_told_too() -> None:
     """And not who is answered by nobody: that mends itself."""
     spec = replace(SPEC, user="watcher", authenticated=True)
-    refused = remembering(formed().view(), 1, down=True, linked=False, refuses=True)
+    refused = remembering(formed().view(), 1, down=True, linked=False, rejects=True)
     what = plan(spec, refused)
     assert isinstance(what, Round)
     assert what.actions == tuple(steps.SetAuth(each, NAME, "watcher") for each in SPEC.declared)
-    assert report(spec, refused).condition("SentinelsAgree").reason == "ReplicaRefuses"
-    silent = remembering(refused, 1, refuses=False)
+    assert report_sentinels(spec, refused).condition("SentinelsAgree").reason == "RejectedByReplica"
+    silent = remembering(refused, 1, rejects=False)
     assert isinstance(plan(spec, silent), Done)
 
 
@@ -55,25 +55,25 @@ def test_who_asks_another_server_in_the_place_of_one_connects_anew(server: int) 
     """Their Pods had each other's addresses for a moment, and the other one lets the Sentinels in as well."""
     spec = replace(SPEC, user="watcher", authenticated=True)
 
-    def seen(*, run_id: str, told_ms: int, uptime_s: int) -> SentinelsView:
+    def seen(*, run_id: str, info_age_ms: int, uptime_s: int) -> SentinelsView:
         view = with_server(formed().view(), server, run_id="own", uptime_s=uptime_s)
-        facts: dict[str, object] = {"run_id": run_id, "told_ms": told_ms}
+        facts: dict[str, object] = {"run_id": run_id, "info_age_ms": info_age_ms}
         return remembering(view, 1, **facts) if server else monitoring(view, 2, **facts)
 
-    stays = seen(run_id="another", told_ms=9_000, uptime_s=60)
+    stays = seen(run_id="another", info_age_ms=9_000, uptime_s=60)
     what = plan(spec, stays)
     assert isinstance(what, Round)
     those = SPEC.declared if server else (sentinel(2),)
     assert what.actions == tuple(steps.Reconnect(each, NAME, "watcher") for each in those)
-    assert report(spec, stays).condition("SentinelsAgree").reason == "OtherServer"
+    assert report_sentinels(spec, stays).condition("SentinelsAgree").reason == "WrongServer"
     assert [command[:3] for command in commands_of(what.actions[0], Credentials("watcher", "secret"))] == [
         ("SENTINEL", "SET", NAME)
     ]
     for well in (
-        seen(run_id="own", told_ms=9_000, uptime_s=60),
-        seen(run_id="", told_ms=0, uptime_s=60),
+        seen(run_id="own", info_age_ms=9_000, uptime_s=60),
+        seen(run_id="", info_age_ms=0, uptime_s=60),
         # It has started again, and the Sentinels haven't asked since.
-        seen(run_id="former", told_ms=9_000, uptime_s=9),
+        seen(run_id="former", info_age_ms=9_000, uptime_s=9),
     ):
         assert plan(spec, well) == Done()
 

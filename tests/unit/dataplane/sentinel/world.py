@@ -65,7 +65,7 @@ class Watch:
         replicas: The priority of each known replica, by ordinal.
         foreign_nodes: Host names of known Sentinels that no longer exist.
         lost: Host names of known replicas that no longer exist.
-        asks_every_ms: The interval at which the Sentinel polls `INFO`.
+        info_period_ms: The interval at which the Sentinel polls `INFO`.
     """
 
     at: Address
@@ -76,7 +76,7 @@ class Watch:
     replicas: dict[int, int] = field(default_factory=dict[int, int])
     foreign_nodes: set[str] = field(default_factory=set[str])
     lost: set[str] = field(default_factory=set[str])
-    asks_every_ms: int = 10_000
+    info_period_ms: int = 10_000
 
 
 @dataclass
@@ -148,18 +148,18 @@ class World:
             case steps.SetPriority(priority=priority):
                 assert (priority == 0) == (self.spec.priority(step.member) == 0), "there is somebody to fail over to"
                 self.servers[ordinal].priority = priority
-            case steps.AskServers(every_ms=every_ms):
+            case steps.SetInfoPeriod(period_ms=period_ms):
                 assert watch is not None
-                watch.asks_every_ms = every_ms
-            case steps.Follow(to=to):
+                watch.info_period_ms = period_ms
+            case steps.FollowPrimary(to=to):
                 assert watch is not None
                 assert to.ordinal == self.primary
                 assert self._selected_replica(step.member) == to.ordinal, (
                     "it would choose another, and demote the primary"
                 )
                 self._fail_over(watch, to.ordinal)
-            case steps.Coordinate(to=to) | steps.Switchover(to=to):
-                initiator = step.member if isinstance(step, steps.Coordinate) else step.sentinel
+            case steps.CoordinatedSwitchover(to=to) | steps.Switchover(to=to):
+                initiator = step.member if isinstance(step, steps.CoordinatedSwitchover) else step.sentinel
                 leader = self.sentinels[initiator.ordinal]
                 assert leader is not None
                 assert leader.at == primary_address
@@ -222,7 +222,7 @@ class World:
             return view
         others = [KnownSentinel(id_of(o), Address(f"10.1.0.{o}", 26379)) for o in sorted(watch.others)]
         others += [
-            KnownSentinel(name.rjust(40, "f"), Address(name, 26379), down=True, heard_ms=60_000)
+            KnownSentinel(name.rjust(40, "f"), Address(name, 26379), down=True, hello_age_ms=60_000)
             for name in sorted(watch.foreign_nodes)
         ]
         replicas = [KnownReplica(address(o), f"run-{o}", p, 10) for o, p in sorted(watch.replicas.items())]
@@ -232,7 +232,7 @@ class World:
         usable = len(watch.others) + 1
         return replace(
             view,
-            asks_every_ms=watch.asks_every_ms,
+            info_period_ms=watch.info_period_ms,
             monitored=Monitored(watch.at, watch.quorum, watch.epoch, watch.parameters),
             others=tuple(others),
             replicas=tuple(replicas),

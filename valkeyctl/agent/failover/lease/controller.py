@@ -10,27 +10,27 @@ from typing import Protocol
 from valkeyctl.agent.client import Link, MalformedReply, fields_of
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.lease import rules
-from valkeyctl.agent.failover.lease.fencing import ALONE, NOBODY, Clock, Fence, LocalServer, PersistentState
-from valkeyctl.agent.failover.lease.lease_client import Job, LeaseClient
+from valkeyctl.agent.failover.lease.fencing import NO_DEADLINE, NO_PRIMARY, Clock, Fence, LocalServer, PersistentState
+from valkeyctl.agent.failover.lease.lease_client import LeaseClient, LeaseWrite
 from valkeyctl.agent.failover.lease.state import (
-    KILL_S,
-    SOFT_S,
+    DEMOTE_MARGIN_S,
+    KILL_MARGIN_S,
     Action,
-    Ask,
+    ArmFence,
+    Demote,
     EndpointOf,
-    Expect,
-    Follow,
-    Give,
-    Hold,
+    HoldLease,
     Idle,
     LeaseState,
     Promote,
-    Report,
-    SeekPromises,
-    StopWrites,
+    QueryPeers,
+    Replicate,
+    ReportPartition,
+    RequestFailsafe,
     Switchover,
     Timing,
-    facts_of,
+    TransferLease,
+    shared_info,
     view_of,
 )
 from valkeyctl.agent.member_status import LeasePeerStatus
@@ -41,24 +41,23 @@ from valkeyctl.dataplane.cluster.parse import SAY_HOW_FAR
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.election import MOST_LAG_BYTES
-from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.dataplane.replication.parse import INFO
+from valkeyctl.dataplane.replication.model import INFO, ReplicationSpec
 from valkeyctl.kube.primary_lease import HolderIdentity, PrimaryLease, handed_to, reported
 
-LOOK_S = 0.3
+POLL_TIMEOUT_S = 0.3
 """Seconds to wait for a fresh poll of the local server before falling back to the previous one."""
-HANDOVER_S = 5.0
-FRESH_S = 1.0
+SWITCHOVER_TIMEOUT_S = 5.0
+STATUS_MAX_AGE_S = 1.0
 """Seconds for which peer statuses collected before a write of the Lease are reused."""
-HURRY_S, REST_S = 0.1, 0.5
-"""Seconds between demotion attempts (`HURRY_S`), and at most between checks of the soft deadline (`REST_S`)."""
-AGAIN_S = 15.0
+DEMOTE_RETRY_S, IDLE_INTERVAL_S = 0.1, 0.5
+"""Seconds between demotion attempts, and the maximum seconds between checks of the soft deadline."""
+SWITCHOVER_RETRY_S = 15.0
 """Seconds before a failed switchover is retried."""
-UNENDING_S = 1e9
-SOURCE = "primacy"
+MAX_WRITABLE_S = 1e9
+SOURCE = "lease"
 
 
-class Server(Protocol):
+class ServerMonitor(Protocol):
     """The monitor of the local server, implemented by `monitor.Watch`."""
 
     @property
@@ -75,7 +74,7 @@ class Server(Protocol):
         ...
 
 
-class Others(Protocol):
+class PeerClient(Protocol):
     """The HA loops of the other members."""
 
     def ask(self, own: LeasePeerStatus, members: frozenset[Member]) -> Mapping[Member, LeasePeerStatus]:
@@ -86,8 +85,8 @@ class Others(Protocol):
 class LeaseController:
     """The HA loop of one member.
 
-    `turn` and `keep_in_time` each run on their own thread; `hear` may be called from any thread. No method waits for
-    the API server, and requests to servers and peers time out after about a second.
+    `run_pass` and `enforce_deadline` each run on their own thread; `handle_peer_status` may be called from any thread.
+    No method waits for the API server, and requests to servers and peers time out after about a second.
     """
 
     def __init__(
@@ -96,18 +95,18 @@ class LeaseController:
         me: HolderIdentity,
         timing: Timing,
         *,
-        watch: Server,
+        watch: ServerMonitor,
         held: Callable[[], bool],
         connect: Callable[[Member], Link],
         endpoint_of: EndpointOf,
-        declared: Callable[[], ReplicationSpec | None],
-        stands_still: Callable[[], bool],
+        spec: Callable[[], ReplicationSpec | None],
+        failover_disabled: Callable[[], bool],
         disk_trouble: Callable[[ServerState], str],
         loaded: Callable[[], Data],
         fence: Fence,
-        memory: PersistentState,
-        clerk: LeaseClient,
-        others: Others,
+        persisted: PersistentState,
+        lease_client: LeaseClient,
+        others: PeerClient,
         clock: Clock,
         log: Log,
         wake: Callable[[], None],
@@ -120,15 +119,15 @@ class LeaseController:
         """
         self.instance, self.me, self.timing, self.wake = instance, me, timing, wake
         self._watch, self._held, self._connect = watch, held, connect
-        self._endpoint_of, self._declared, self._failover_disabled = endpoint_of, declared, stands_still
-        self.fence, self._persisted, self.clerk = fence, memory, clerk
+        self._endpoint_of, self._spec, self._failover_disabled = endpoint_of, spec, failover_disabled
+        self.fence, self._persisted, self.lease_client = fence, persisted, lease_client
         self._disk_trouble, self._loaded = disk_trouble, loaded
         self._others, self._now, self._log = others, clock, log
         self._local = LocalServer(lambda: connect(me.member), fence, clock, sleep)
         self.in_sync: frozenset[Member] = frozenset()
-        self.leave_until = self._failsafe_at = self._retry_switchover_at = float("-inf")
-        self._asked_at = self._disk_switchover_at = float("-inf")
-        self.rests = False
+        self.switchover_deadline = self._failsafe_at = self._retry_switchover_at = float("-inf")
+        self._queried_at = self._disk_switchover_at = float("-inf")
+        self.shutting_down = False
         """Whether the local server is about to stop. It is not promoted again until a new process has started."""
         self._peer_statuses: Mapping[Member, LeasePeerStatus] | None = None
         self._recent = RecentStatusCache[LeasePeerStatus](lambda status: status.phase == Phase.LOADING, clock)
@@ -138,71 +137,71 @@ class LeaseController:
         self._offsets = ReplicaOffsets()
         self._last_message = ""
 
-    def turn(self) -> bool:
+    def run_pass(self) -> bool:
         """Run one pass: observe, decide and act. Return whether an action or a switchover is in progress."""
         state = self._watch.state
         self._record_poll(state)
         lease_state = self._lease_state(state)
-        if lease_state.now - self._asked_at > FRESH_S:
+        if lease_state.now - self._queried_at > STATUS_MAX_AGE_S:
             self._peer_statuses = None
-        action = rules.decide(replace(lease_state, words=self._peer_statuses))
+        action = rules.decide(replace(lease_state, peers=self._peer_statuses))
         if not lease_state.busy:
             self._peer_statuses = None
-        if isinstance(action, Ask):
-            statuses = self._ask(lease_state)
+        if isinstance(action, QueryPeers):
+            statuses = self._query_peers(lease_state)
             statuses = self._with_loading_peers({**statuses, **self._query_upstream(lease_state, statuses)})
-            lease_state = replace(self._lease_state(self._watch.look_again(LOOK_S)), words=statuses)
+            lease_state = replace(self._lease_state(self._watch.look_again(POLL_TIMEOUT_S)), peers=statuses)
             action = rules.decide(lease_state)
-            if isinstance(action, Hold | Report) and not lease_state.own.is_primary:
+            if isinstance(action, HoldLease | ReportPartition) and not lease_state.own.is_primary:
                 # Reuse these statuses after the write: querying dead peers again would cost another timeout.
-                self._asked_at, self._peer_statuses = lease_state.now, statuses
+                self._queried_at, self._peer_statuses = lease_state.now, statuses
         self._log_action(action)
         self._execute(action, lease_state)
         yielding = lease_state.lease is not None and lease_state.lease.yielding is not None
         return yielding or not isinstance(action, Idle)
 
-    def rest(self) -> bool:
+    def demote_for_shutdown(self) -> bool:
         """Demote the local server before it shuts down, and return whether that is confirmed.
 
         The server does not respond while it saves its data, and watchdog.sh would kill it mid-save if the fence stayed
         armed. Thread-safe; returns within about a second.
         """
-        self.rests = True
-        stopped = self._local.stop_writes(None)
+        self.shutting_down = True
+        stopped = self._local.demote(None)
         if stopped:
-            self._log.info(SOURCE, "the own server takes no more writes: it is about to stop")
+            self._log.info(SOURCE, "demoted self: the local server is shutting down")
         return stopped
 
     @property
     def others(self) -> frozenset[Member]:
         """Return the other members in the spec and the other candidates."""
-        spec = self._declared()
-        declared = frozenset(spec.everybody) if spec is not None else frozenset[Member]()
-        return (declared | self._persisted.candidates) - {self.me.member}
+        spec = self._spec()
+        desired = frozenset(spec.everybody) if spec is not None else frozenset[Member]()
+        return (desired | self._persisted.candidates) - {self.me.member}
 
-    def keep_in_time(self) -> float:
+    def enforce_deadline(self) -> float:
         """Demote the local server if the soft deadline has passed, and return the seconds until the next check.
 
         This runs on its own thread, so that a blocked HA loop cannot delay the demotion.
         """
         until = self.fence.until
-        left_s = REST_S if until is None else until - SOFT_S - self._now()
-        if left_s > 0:
-            return min(REST_S, max(HURRY_S, left_s))
+        remaining_s = IDLE_INTERVAL_S if until is None else until - DEMOTE_MARGIN_S - self._now()
+        if remaining_s > 0:
+            return min(IDLE_INTERVAL_S, max(DEMOTE_RETRY_S, remaining_s))
         if self._watch.state.phase is Phase.DOWN and self._held():
-            self.fence.stand_down()
+            self.fence.disarm()
         else:
             was_primary = self._watch.state.serving and not self._watch.state.is_replica
-            if self._local.stop_writes(None) and was_primary:
-                self._log.warning(SOURCE, "the own server takes no more writes: the Lease isn't sure any more")
+            if self._local.demote(None) and was_primary:
+                self._log.warning(SOURCE, "demoted self: primary Lease was not renewed in time")
             self._watch.poke()
             self.wake()
-        return HURRY_S
+        return DEMOTE_RETRY_S
 
     # --- Observation -------------------------------------------------------------------------------------------------
 
     def _record_poll(self, state: ServerState) -> None:
-        """Record the facts from a poll that the rules still need after the server stops responding."""
+        """Record the values from a poll that the rules still need after the server stops responding."""
         if not state.serving:
             return
         if self._in_sync_at is None:
@@ -210,37 +209,39 @@ class LeaseController:
             self._in_sync_at = self._now() - max(0.0, float(state.facts.get("master_link_down_since_seconds", "0")))
         is_primary = not state.is_replica and self.fence.until is not None
         self._offsets.note(state)
-        if is_primary or self.rests:
+        if is_primary or self.shutting_down:
             self.in_sync = frozenset(self._in_sync_replicas(state))
         if is_primary or (state.link_up and state.facts.get("master_sync_in_progress") == "0"):
-            self._persisted.keep(state.facts.get("run_id", ""))
+            self._persisted.record_synced(state.facts.get("run_id", ""))
             self._in_sync_at = self._now()
-        self._record_traffic(state, leads=is_primary)
+        self._record_traffic(state, is_primary=is_primary)
 
-    def _record_traffic(self, state: ServerState, *, leads: bool) -> None:
+    def _record_traffic(self, state: ServerState, *, is_primary: bool) -> None:
         """Record when replication traffic last arrived, because a dead link can be reported as up for a minute."""
-        now, facts = self._now(), state.facts
-        if leads:
+        now, info = self._now(), state.facts
+        if is_primary:
             acked_at = {
                 m: now - replica.lag_s for m, replica in self._replicas(state).items() if replica.lag_s is not None
             }
             self._acked_at = {**self._acked_at, **acked_at}
-        if not state.is_replica or facts.get("master_sync_in_progress") == "1":
+        if not state.is_replica or info.get("master_sync_in_progress") == "1":
             self._upstream_io_at = now
         elif state.link_up:
             # This server now replicates from another, so acknowledgments from its time as the primary are obsolete.
             self._acked_at = {}
-            heard_at = now - int(facts.get("master_last_io_seconds_ago", "0"))
-            self._upstream_io_at = max(heard_at, self._upstream_io_at)
+            received_at = now - int(info.get("master_last_io_seconds_ago", "0"))
+            self._upstream_io_at = max(received_at, self._upstream_io_at)
 
     def _in_sync_replicas(self, state: ServerState) -> dict[Member, Address]:
         """Return the in-sync replicas of the local server, with the addresses under which it lists them."""
-        _, due = self._offsets.place
-        return {m: replica.at for m, replica in self._replicas(state).items() if due - replica.offset <= MOST_LAG_BYTES}
+        _, baseline = self._offsets.place
+        return {
+            m: replica.at for m, replica in self._replicas(state).items() if baseline - replica.offset <= MOST_LAG_BYTES
+        }
 
     def _replicas(self, state: ServerState) -> dict[Member, ListedReplica]:
         """Return the members that the local server lists as online replicas."""
-        spec, local = self._declared(), self._endpoint_of(self.me.member)
+        spec, local = self._spec(), self._endpoint_of(self.me.member)
         view = view_of(self._status(state), local)
         if spec is None or view is None:
             return {}
@@ -254,81 +255,81 @@ class LeaseController:
         return found
 
     def _lease_state(self, state: ServerState) -> LeaseState:
-        client, live = self.clerk, of_dataset(state)
+        client, live = self.lease_client, of_dataset(state)
         with self.fence.lock:
             return LeaseState(
                 now=self._now(),
                 me=self.me,
                 timing=self.timing,
                 endpoint_of=self._endpoint_of,
-                spec=self._declared(),
-                stands_still=self._failover_disabled(),
+                spec=self._spec(),
+                failover_disabled=self._failover_disabled(),
                 own=self._status(state),
-                seen=client.seen,
-                anew=client.anew,
-                until=self.fence.until,
+                observed=client.observed,
+                replacement=client.replacement,
+                writable_until=self.fence.until,
                 renewed_at=client.renewed_at,
                 tried_at=client.tried_at,
-                sought_at=self._failsafe_at,
-                handed_since=client.handed_since,
-                in_touch_since=client.in_touch_since,
-                doubtful_until=client.doubtful_until,
-                abreast_at=self._now() if self._in_sync_at is None else self._in_sync_at,
-                above_heard_at=self._upstream_io_at,
-                least_replicas=live.least_replicas if live is not None else 0,
+                failsafe_requested_at=self._failsafe_at,
+                switchover_since=client.switchover_since,
+                api_reachable_since=client.api_reachable_since,
+                rolled_back_until=client.rolled_back_until,
+                in_sync_at=self._now() if self._in_sync_at is None else self._in_sync_at,
+                upstream_io_at=self._upstream_io_at,
+                min_replicas=live.least_replicas if live is not None else 0,
                 acked_at=self._acked_at,
                 busy=client.busy,
                 in_sync=self.in_sync,
                 candidates=self._persisted.candidates,
-                promised_until=self._persisted.promised_until,
-                leave=self._now() < self.leave_until,
-                rests=self.rests,
-                not_again_before=self._retry_switchover_at,
-                relieved_at=self._disk_switchover_at,
+                failsafe_until=self._persisted.failsafe_until,
+                stopping=self._now() < self.switchover_deadline,
+                shutting_down=self.shutting_down,
+                retry_switchover_at=self._retry_switchover_at,
+                disk_switchover_at=self._disk_switchover_at,
             )
 
     def _status(self, state: ServerState) -> LeasePeerStatus:
         until, now = self.fence.until, self._now()
-        seen = self.clerk.seen
-        holder = seen.lease.holder if seen is not None else None
-        left_s = 0.0 if until is None else min(UNENDING_S, max(0.0, until - now))
-        kept = bool(self._persisted.kept) and state.facts.get("run_id") == self._persisted.kept
+        observed = self.lease_client.observed
+        holder = observed.lease.holder if observed is not None else None
+        remaining_s = 0.0 if until is None else min(MAX_WRITABLE_S, max(0.0, until - now))
+        kept = bool(self._persisted.synced_run_id) and state.facts.get("run_id") == self._persisted.synced_run_id
         loaded = Data() if kept else self._loaded()
-        stream, due = self._offsets.place
+        stream, baseline = self._offsets.place
         return LeasePeerStatus(
             member=self.me.member,
             token=self.me.token,
             phase=str(state.phase),
             held=state.phase is Phase.DOWN and self._held(),
             kept=kept,
-            info=facts_of(state.facts) if state.serving else None,
-            writable_s=left_s,
-            in_touch=self.clerk.in_touch,
+            info=shared_info(state.facts) if state.serving else None,
+            writable_s=remaining_s,
+            in_touch=self.lease_client.api_reachable,
             disk_works=state.serving and not self._disk_trouble(state),
             logged_at=(loaded.written_at or 0.0) if loaded.kind in AOF_KINDS else 0.0,
             full_log=loaded.kind is Kind.FULL_LOG,
             stream=stream,
-            due=due,
+            due=baseline,
             holder=holder.identity(self.instance) if holder is not None else "",
         )
 
-    def _ask(self, situation: LeaseState, asks_s: float = 0.0) -> Mapping[Member, LeasePeerStatus]:
-        return self._others.ask(replace(self._status(self._watch.state), asks=asks_s), situation.members)
+    def _query_peers(self, lease_state: LeaseState, failsafe_s: float = 0.0) -> Mapping[Member, LeasePeerStatus]:
+        return self._others.ask(replace(self._status(self._watch.state), asks=failsafe_s), lease_state.members)
 
-    def _with_loading_peers(self, words: Mapping[Member, LeasePeerStatus]) -> Mapping[Member, LeasePeerStatus]:
+    def _with_loading_peers(self, peers: Mapping[Member, LeasePeerStatus]) -> Mapping[Member, LeasePeerStatus]:
         """Add the cached statuses of peers that were just loading and did not answer: they still have their data."""
-        known = self._recent.added_to(words)
-        return {m: status if m in words else replace(status, writable_s=0.0) for m, status in known.items()}
+        known = self._recent.added_to(peers)
+        return {m: status if m in peers else replace(status, writable_s=0.0) for m, status in known.items()}
 
     def _query_upstream(
-        self, situation: LeaseState, words: Mapping[Member, LeasePeerStatus]
+        self, lease_state: LeaseState, peers: Mapping[Member, LeasePeerStatus]
     ) -> Mapping[Member, LeasePeerStatus]:
         """Query the upstream server directly with `INFO` if its agent did not answer.
 
         That agent may not use the Lease, as during a rolling update to or from another failover mode.
         """
-        upstream = situation.upstream
-        if upstream is None or upstream == self.me.member or upstream in words:
+        upstream = lease_state.upstream
+        if upstream is None or upstream == self.me.member or upstream in peers:
             return {}
         try:
             link = self._connect(upstream)
@@ -340,15 +341,15 @@ class LeaseController:
             return {}
         finally:
             link.close()
-        return {upstream: LeasePeerStatus(upstream, "", phase=str(Phase.SERVING), info=facts_of(info))}
+        return {upstream: LeasePeerStatus(upstream, "", phase=str(Phase.SERVING), info=shared_info(info))}
 
-    def hear(self, theirs: LeasePeerStatus) -> LeasePeerStatus:
-        """Answer a peer's request with the local status, and with a failsafe promise if one is requested and safe."""
-        state = self._watch.look_again(LOOK_S)
-        promised_s = self._promise(theirs, state) if theirs.asks > 0 else 0.0
-        return replace(self._status(state), promises_s=promised_s)
+    def handle_peer_status(self, request: LeasePeerStatus) -> LeasePeerStatus:
+        """Answer a peer's request with the local status, and with a failsafe grant if one is requested and safe."""
+        state = self._watch.look_again(POLL_TIMEOUT_S)
+        granted_s = self._grant_failsafe(request, state) if request.asks > 0 else 0.0
+        return replace(self._status(state), promises_s=granted_s)
 
-    def _promise(self, asker: LeasePeerStatus, state: ServerState) -> float:
+    def _grant_failsafe(self, requester: LeasePeerStatus, state: ServerState) -> float:
         """Promise not to take over, and return the promised seconds; 0 is a refusal.
 
         A promise and a promotion exclude each other under the fence's lock. A member with an armed fence may be
@@ -356,98 +357,100 @@ class LeaseController:
         is persisted before it is sent, so that it survives a restart of the agent.
         """
         with self.fence.lock:
-            seen = self.clerk.seen
+            observed = self.lease_client.observed
             if self.fence.until is not None or (state.serving and not state.is_replica):
                 return 0.0
-            if seen is not None and seen.lease.holder != asker.seat:
+            if observed is not None and observed.lease.holder != requester.seat:
                 return 0.0
-            promised_s = min(asker.asks, self.timing.promise_s)
-            self._persisted.promise(self._now() + promised_s)
-            return promised_s
+            granted_s = min(requester.asks, self.timing.failsafe_s)
+            self._persisted.grant_failsafe(self._now() + granted_s)
+            return granted_s
 
     def _may_promote(self) -> bool:
-        return self._now() >= self._persisted.promised_until
+        return self._now() >= self._persisted.failsafe_until
 
     # --- Actions -----------------------------------------------------------------------------------------------------
 
-    def _execute(self, action: Action, situation: LeaseState) -> None:
+    def _execute(self, action: Action, lease_state: LeaseState) -> None:
         match action:
-            case Idle() | Ask():
+            case Idle() | QueryPeers():
                 return
-            case Hold() | Give() | Report():
-                self._write_lease(situation, action)
+            case HoldLease() | TransferLease() | ReportPartition():
+                self._write_lease(lease_state, action)
                 return
-            case SeekPromises():
-                self._seek_promises(situation)
+            case RequestFailsafe():
+                self._request_failsafe(lease_state)
                 return
-            case Expect(until=until):
+            case ArmFence(until=until):
                 self.fence.arm(until)
             case Promote():
                 if self._local.promote(self._may_promote):
-                    self._log.warning(SOURCE, "the own server is the primary now")
-            case StopWrites(to=to):
-                self._local.stop_writes(self._address_of(to))
-            case Follow(to=to):
-                self._local.follow(self._address_of(to) or NOBODY)
+                    self._log.warning(SOURCE, "promoted self to primary")
+            case Demote(to=to):
+                self._local.demote(self._address_of(to))
+            case Replicate(to=to):
+                self._local.follow(self._address_of(to) or NO_PRIMARY)
             case Switchover(to=to):
                 self._switch_over(to)
-        self._watch.look_again(LOOK_S)
+        self._watch.look_again(POLL_TIMEOUT_S)
         self.wake()
 
-    def _write_lease(self, situation: LeaseState, action: Hold | Give | Report) -> None:
+    def _write_lease(self, lease_state: LeaseState, action: HoldLease | TransferLease | ReportPartition) -> None:
         match action:
-            case Hold():
-                self._hold(situation, action)
-            case Give():
-                self._transfer(situation, action)
-            case Report():
-                if situation.lease is not None:
-                    self.clerk.submit(Job(reported(situation.lease, self.me), lambda _at, _written: None))
+            case HoldLease():
+                self._hold_lease(lease_state, action)
+            case TransferLease():
+                self._transfer(lease_state, action)
+            case ReportPartition():
+                if lease_state.lease is not None:
+                    self.lease_client.submit(
+                        LeaseWrite(reported(lease_state.lease, self.me), lambda _at, _written: None)
+                    )
 
-    def _hold(self, situation: LeaseState, action: Hold) -> None:
+    def _hold_lease(self, lease_state: LeaseState, action: HoldLease) -> None:
         """Write the Lease with this Pod as the holder, and arm the fence if the write succeeds."""
-        lease, spec, after = situation.lease, situation.spec, action.after
-        if situation.anew is not None and situation.own.is_primary and situation.left_s > 0:
+        lease, spec, after = lease_state.lease, lease_state.spec, action.after
+        if lease_state.replacement is not None and lease_state.own.is_primary and lease_state.remaining_s > 0:
             # Only a primary within its deadline recreates a deleted Lease, because no other server can be writable
             # then. The request could be applied after that deadline, when another primary exists. Naming this Pod as
             # the yielding holder makes it wait in that case, as a switchover target does.
-            lease, after = situation.anew, self.me
+            lease, after = lease_state.replacement, self.me
         if lease is None:
             return
         alone = frozenset({self.me.member})
         candidates = frozenset(spec.members) if spec is not None else lease.candidates
-        if situation.stands_still:
+        if lease_state.failover_disabled:
             # Other agents may not have read that automatic failover is disabled, so remove them as candidates.
             candidates = alone
-        if self.fence.until == ALONE and candidates != alone:
+        if self.fence.until == NO_DEADLINE and candidates != alone:
             # This write lets other members take over, so the fence needs a finite deadline before it is sent.
             self.fence.arm(self._now() + self.timing.hard_s)
-        self._persisted.note_candidates(candidates | lease.candidates)
+        self._persisted.record_candidates(candidates | lease.candidates)
 
         def held(sent_at: float, written: PrimaryLease) -> None:
-            self.clerk.renewed_at = sent_at
-            self._persisted.note_candidates(written.candidates)
+            self.lease_client.renewed_at = sent_at
+            self._persisted.record_candidates(written.candidates)
             only = written.candidates == alone
             with self.fence.lock:
-                if not self.rests:  # a stopping server is demoted; the watchdog must not kill it
-                    self.fence.arm(ALONE if only else sent_at + self.timing.hard_s)
+                if not self.shutting_down:  # a stopping server is demoted; the watchdog must not kill it
+                    self.fence.arm(NO_DEADLINE if only else sent_at + self.timing.hard_s)
 
         # While the former holder may accept writes, keep its duration if that is the longer one.
         duration_s = max(self.timing.duration_s, lease.duration_s if after is not None else 0)
-        serves = situation.own.is_primary
+        serves = lease_state.own.is_primary
         body = handed_to(lease, self.me, candidates=candidates, yielding=after, duration_s=duration_s, serves=serves)
-        self.clerk.submit(Job(body, held))
+        self.lease_client.submit(LeaseWrite(body, held))
 
-    def _transfer(self, situation: LeaseState, action: Give) -> None:
+    def _transfer(self, lease_state: LeaseState, action: TransferLease) -> None:
         """Transfer the Lease. Except in a switchover, first confirm that the local server is demoted or down."""
-        lease, spec = situation.lease, situation.spec
+        lease, spec = lease_state.lease, lease_state.spec
         if lease is None or spec is None:
             return
         if not action.yielding:
-            ended = situation.own.phase == Phase.DOWN and situation.own.held
+            ended = lease_state.own.phase == Phase.DOWN and lease_state.own.held
             if ended:
-                self.fence.stand_down()
-            elif not self._local.stop_writes(None):
+                self.fence.disarm()
+            elif not self._local.demote(None):
                 return
         body = handed_to(
             lease,
@@ -456,25 +459,25 @@ class LeaseController:
             yielding=self.me if action.yielding else None,
             duration_s=self.timing.duration_s,
         )
-        self.clerk.submit(Job(body, lambda _at, _written: None))
+        self.lease_client.submit(LeaseWrite(body, lambda _at, _written: None))
 
-    def _seek_promises(self, situation: LeaseState) -> None:
+    def _request_failsafe(self, lease_state: LeaseState) -> None:
         """Extend the deadline without the API server if every other candidate promises not to take over.
 
-        The new deadline counts from before the request and ends `KILL_S` before the shortest promise does.
+        The new deadline counts from before the request and ends `KILL_MARGIN_S` before the shortest promise does.
         """
-        asked_at = self._failsafe_at = self._now()
-        others = situation.others
-        statuses = self._ask(situation, self.timing.promise_s) if others else {}
-        promised = [statuses[member].promises_s if member in statuses else 0.0 for member in others]
-        shortest_s = min(promised, default=self.timing.promise_s)
-        if shortest_s > KILL_S:
-            self._extend(asked_at + shortest_s - KILL_S)
+        requested_at = self._failsafe_at = self._now()
+        others = lease_state.others
+        statuses = self._query_peers(lease_state, self.timing.failsafe_s) if others else {}
+        granted = [statuses[member].promises_s if member in statuses else 0.0 for member in others]
+        shortest_s = min(granted, default=self.timing.failsafe_s)
+        if shortest_s > KILL_MARGIN_S:
+            self._extend(requested_at + shortest_s - KILL_MARGIN_S)
             return
         silent = ", ".join(
             str(peer) for peer in sorted(others) if peer not in statuses or statuses[peer].promises_s <= 0
         )
-        self._log.warning(SOURCE, f"the Lease can't be renewed, and {silent} don't promise not to take over")
+        self._log.warning(SOURCE, f"cannot renew the Lease or enter failsafe mode: no grant from {silent}")
 
     def _extend(self, until: float) -> None:
         """Extend the deadline, unless the fence was disarmed in the meantime."""
@@ -483,28 +486,28 @@ class LeaseController:
                 self.fence.arm(until)
 
     def _switch_over(self, to: Member) -> None:
-        state = self._watch.look_again(LOOK_S)
+        state = self._watch.look_again(POLL_TIMEOUT_S)
         listed, until = self._in_sync_replicas(state).get(to), self.fence.until
-        within_s = min(HANDOVER_S, 0.0 if until is None else until - SOFT_S - self._now() - 0.5)
+        within_s = min(SWITCHOVER_TIMEOUT_S, 0.0 if until is None else until - DEMOTE_MARGIN_S - self._now() - 0.5)
         if listed is None or within_s < 1.0:
-            self._retry_switchover_at = self._now() + AGAIN_S
+            self._retry_switchover_at = self._now() + SWITCHOVER_RETRY_S
             return
         try:
             target = self._connect(to)
         except (OSError, MalformedReply):
             target = None
 
-        def hurry() -> None:
+        def request_ack() -> None:
             """Make the target acknowledge its offset now instead of at its next one-second interval."""
             if target is not None:
                 target.tell(SAY_HOW_FAR)
 
-        switched = self._local.hand_over(listed, within_s, hurry)
+        switched = self._local.switch_over(listed, within_s, request_ack)
         if target is not None:
             target.close()
         if not switched:
-            self._log.warning(SOURCE, f"{to} didn't take the role over")
-            self._retry_switchover_at = self._now() + AGAIN_S
+            self._log.warning(SOURCE, f"switchover to {to} failed")
+            self._retry_switchover_at = self._now() + SWITCHOVER_RETRY_S
         elif self._disk_trouble(state):
             self._disk_switchover_at = self._now()
 
@@ -517,25 +520,27 @@ class LeaseController:
     def _log_action(self, action: Action) -> None:
         """Log an action or the reason for waiting, unless it repeats the previous message."""
         match action:
-            case Idle(why=why) | Report(why=why):
+            case Idle(why=why) | ReportPartition(why=why):
                 text = why
-            case Hold(why="") | Ask() | SeekPromises():
+            case HoldLease(why="") | QueryPeers() | RequestFailsafe():
                 return
-            case Hold(why=why):
-                text = f"taking the Lease: {why}"
-            case Give(to=to, why=why):
-                text = f"giving the Lease to {to.member}: {why}"
+            case HoldLease(why=why):
+                text = f"acquiring the Lease: {why}"
+            case TransferLease(to=to, why=why):
+                text = f"transferring the Lease to {to.member}: {why}"
             case Promote(why=why):
-                text = f"becoming the primary: {why}"
-            case StopWrites(to=to, why=why):
-                text = f"taking no more writes, following {to or 'nobody'}: {why}"
-            case Follow(to=to):
-                text = f"following {to}"
-            case Expect():
-                text = "taking writes without the Lease, which nobody else may take now"
+                text = f"promoting self: {why}"
+            case Demote(to=to, why=why):
+                text = f"demoting self to a replica of {to}: {why}" if to else f"demoting self: {why}"
+            case Replicate(to=to):
+                text = f"replicating from {to}: it holds the Lease"
+            case ArmFence():
+                text = "allowing writes without a Lease renewal: no other member can acquire the Lease now"
             case Switchover(to=to):
-                text = f"{to} is ready for the role"
+                text = f"switching over to {to} (FAILOVER TO): the target is ready"
         if text != self._last_message:
             self._last_message = text
             if text:
-                self._log.info(SOURCE, text)
+                # Writes that a demoted primary has not replicated yet are discarded by its next sync.
+                demotes = isinstance(action, Demote) and self._watch.state.serving and not self._watch.state.is_replica
+                (self._log.warning if demotes else self._log.info)(SOURCE, text)

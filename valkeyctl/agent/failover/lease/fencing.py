@@ -14,7 +14,7 @@ from typing import Any
 
 from valkeyctl.agent.client import Command, ErrorReply, Link, MalformedReply, fields_of
 from valkeyctl.agent.config.files import replace_file
-from valkeyctl.agent.failover.lease.state import ENOUGH_S, SOFT_S
+from valkeyctl.agent.failover.lease.state import DEMOTE_MARGIN_S, MIN_REMAINING_S
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.model import failover_to, switchover_result
 
@@ -29,7 +29,7 @@ from valkeyctl.dataplane.replication.model import failover_to, switchover_result
 #    promote it.
 
 FENCE_FILE = "writable-until"
-ALONE = math.inf
+NO_DEADLINE = math.inf
 """The deadline of a member that is the only candidate: it never expires, because no other member may take over."""
 _REPLICA, _ALONE, _PRIMARY = "replica", "alone", "primary"
 
@@ -61,17 +61,17 @@ class Fence:
         return self._until
 
     def arm(self, until: float) -> None:
-        """Allow writes until `until`, a `boot_time` value or `ALONE`.
+        """Allow writes until `until`, a `boot_time` value or `NO_DEADLINE`.
 
-        A finite deadline never moves earlier, but it does replace `ALONE`.
+        A finite deadline never moves earlier, but it does replace `NO_DEADLINE`.
         """
         with self.lock:
-            if self._until is not None and until <= self._until < ALONE:
+            if self._until is not None and until <= self._until < NO_DEADLINE:
                 return
             self._until = until
-            self._write(_ALONE if until == ALONE else f"{_PRIMARY} {int(until * 100)}")
+            self._write(_ALONE if until == NO_DEADLINE else f"{_PRIMARY} {int(until * 100)}")
 
-    def stand_down(self) -> None:
+    def disarm(self) -> None:
         """Disarm the fence. The caller must know that the server accepts no writes and is not about to. Idempotent."""
         with self.lock:
             if self._until is not None:
@@ -87,20 +87,20 @@ def _until(text: str) -> float | None:
         case ["primary", until] if until.isdigit():
             return int(until) / 100
         case ["alone"]:
-            return ALONE
+            return NO_DEADLINE
         case _:
             return None
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# State that must survive a restart of the agent: the holder token, the failsafe promise and the candidates.
+# State that must survive a restart of the agent: the holder token, the failsafe grant and the candidates.
 #
 # The file is on the in-memory volume that the agent and the server share, so a replacement Pod starts without it.
 # Losing a promise that way is safe: the new Pod has a new token and waits for the Lease to expire before taking it,
 # which outlasts any promise of its predecessor. It skips that wait if its predecessor was the only member and
 # transferred the Lease to it, and in that case there was no peer to make a promise to.
 
-STATE_FILE = "primacy.json"
+STATE_FILE = "lease-state.json"
 
 
 class PersistentState:
@@ -111,34 +111,34 @@ class PersistentState:
         self._path = run / STATE_FILE
         saved = _read(self._path)
         self.token = str(saved.get("token") or "") or os.urandom(6).hex()
-        self.promised_until = float(saved.get("promised_until") or 0.0)
+        self.failsafe_until = float(saved.get("failsafe_until") or 0.0)
         self.candidates = frozenset(Member(0, int(ordinal)) for ordinal in saved.get("candidates") or ())
-        self.kept = str(saved.get("kept") or "")
+        self.synced_run_id = str(saved.get("synced_run_id") or "")
         self._write()
 
-    def promise(self, until: float) -> None:
+    def grant_failsafe(self, until: float) -> None:
         """Record a promise not to take the Lease or promote the server before `until`, a `boot_time` value."""
-        self.promised_until = max(self.promised_until, until)
+        self.failsafe_until = max(self.failsafe_until, until)
         self._write()
 
-    def note_candidates(self, candidates: Iterable[Member]) -> None:
+    def record_candidates(self, candidates: Iterable[Member]) -> None:
         """Record the members that may take the Lease from this holder."""
         if self.candidates != frozenset(candidates):
             self.candidates = frozenset(candidates)
             self._write()
 
-    def keep(self, run_id: str) -> None:
+    def record_synced(self, run_id: str) -> None:
         """Record the run ID of a server process that has been the primary or in sync with one."""
-        if self.kept != run_id:
-            self.kept = run_id
+        if self.synced_run_id != run_id:
+            self.synced_run_id = run_id
             self._write()
 
     def _write(self) -> None:
         saved: dict[str, object] = {
             "token": self.token,
-            "promised_until": self.promised_until,
+            "failsafe_until": self.failsafe_until,
             "candidates": sorted(member.ordinal for member in self.candidates),
-            "kept": self.kept,
+            "synced_run_id": self.synced_run_id,
         }
         replace_file(self._path, json.dumps(saved).encode())
 
@@ -154,11 +154,11 @@ def _read(path: Path) -> dict[str, Any]:
 # ----------------------------------------------------------------------------------------------------------------------
 # Role changes of the local server: promotion, demotion, change of primary and switchover.
 
-NOBODY = Address("127.0.0.1", 1)
+NO_PRIMARY = Address("127.0.0.1", 1)
 """An address where nothing listens. A replica of it rejects writes and keeps its data."""
-ROLE: Command = ("INFO", "replication")
-PROCESS: Command = ("INFO", "server")
-HURRY_EVERY_S = 0.01
+INFO_REPLICATION: Command = ("INFO", "replication")
+INFO_SERVER: Command = ("INFO", "server")
+ACK_INTERVAL_S = 0.01
 
 
 class LocalServer:
@@ -172,30 +172,35 @@ class LocalServer:
         self._sleep = sleep
         self._unconfirmed_run_id = ""
 
-    def promote(self, may: Callable[[], bool]) -> bool:
+    def promote(self, allowed: Callable[[], bool]) -> bool:
         """Run `REPLICAOF NO ONE` and return whether the server is now a primary.
 
-        Nothing is sent unless the fence leaves `ENOUGH_S` before the soft deadline and `may` returns true. `may` is
-        called last, under the fence's lock.
+        Nothing is sent unless the fence leaves `MIN_REMAINING_S` before the soft deadline and `allowed` returns true.
+        `allowed` is called last, under the fence's lock.
 
         The connection is opened before the fence is checked. However late the command arrives, it can therefore reach
         only the process that this deadline covers, never a restarted one. If no reply arrives, the command may still
-        run later, so the run ID is recorded and `stop_writes` leaves the fence armed for that process.
+        run later, so the run ID is recorded and `demote` leaves the fence armed for that process.
         """
         with self._connection() as link, self._fence.lock:
             until = self._fence.until
-            if link is None or until is None or until - SOFT_S - self._now() < ENOUGH_S or not may():
+            if (
+                link is None
+                or until is None
+                or until - DEMOTE_MARGIN_S - self._now() < MIN_REMAINING_S
+                or not allowed()
+            ):
                 return False
             self._unconfirmed_run_id = _run_id(link)
-            info = link.ask(("REPLICAOF", "NO", "ONE"), ROLE)[1]
+            info = link.ask(("REPLICAOF", "NO", "ONE"), INFO_REPLICATION)[1]
             self._unconfirmed_run_id = ""
             return fields_of(info).get("role") == "master"
         return False
 
-    def stop_writes(self, follow: Address | None) -> bool:
+    def demote(self, follow: Address | None) -> bool:
         """Demote the server and disarm the fence; return whether both succeeded. The server keeps its data.
 
-        A primary becomes a replica of `follow`, or of `NOBODY` if that is None. A replica is left unchanged.
+        A primary becomes a replica of `follow`, or of `NO_PRIMARY` if that is None. A replica is left unchanged.
 
         During `FAILOVER` the server rejects `REPLICAOF`, and this returns False with the fence still armed. The server
         then either becomes a replica soon or is killed at the deadline. `FAILOVER ABORT` is not used, because it would
@@ -204,13 +209,13 @@ class LocalServer:
         with self._connection() as link, self._fence.lock:
             if link is None:
                 return False
-            run_id, info = _run_id(link), fields_of(link.ask(ROLE)[0])
+            run_id, info = _run_id(link), fields_of(link.ask(INFO_REPLICATION)[0])
             if info.get("role") == "master":
-                link.ask(("REPLICAOF", (follow or NOBODY).host, (follow or NOBODY).port))
-                info = fields_of(link.ask(ROLE)[0])
+                link.ask(("REPLICAOF", (follow or NO_PRIMARY).host, (follow or NO_PRIMARY).port))
+                info = fields_of(link.ask(INFO_REPLICATION)[0])
             if not _is_settled_replica(info) or run_id == self._unconfirmed_run_id:
                 return False
-            self._fence.stand_down()
+            self._fence.disarm()
             return True
         return False
 
@@ -219,19 +224,19 @@ class LocalServer:
         with self._connection() as link, self._fence.lock:
             if link is None:
                 return False
-            if not _is_settled_replica(fields_of(link.ask(ROLE)[0])):
+            if not _is_settled_replica(fields_of(link.ask(INFO_REPLICATION)[0])):
                 return False
             reply = link.ask(("REPLICAOF", to.host, to.port))[0]
             return not isinstance(reply, ErrorReply)
         return False
 
-    def hand_over(self, listed: Address, within_s: float, hurry: Callable[[], None]) -> bool:
+    def switch_over(self, listed: Address, within_s: float, request_ack: Callable[[], None]) -> bool:
         """Run `FAILOVER TO` and wait for the result. The server pauses writes in the meantime.
 
         Args:
             listed: The target's address as the primary lists it in `INFO replication`.
             within_s: The `TIMEOUT` of the command, in seconds.
-            hurry: Called before each poll, to make the target acknowledge its offset sooner.
+            request_ack: Called before each poll, to make the target acknowledge its offset sooner.
 
         Returns:
             False only if the switchover certainly did not and will not happen. An unknown outcome returns True.
@@ -245,10 +250,10 @@ class LocalServer:
                 return False
             deadline = self._now() + within_s + 1.0
             while self._now() < deadline:
-                hurry()
-                if (switched := switchover_result(fields_of(link.ask(ROLE)[0]))) is not None:
+                request_ack()
+                if (switched := switchover_result(fields_of(link.ask(INFO_REPLICATION)[0]))) is not None:
                     return switched
-                self._sleep(HURRY_EVERY_S)
+                self._sleep(ACK_INTERVAL_S)
         # The outcome is unknown, so the Lease must stay with the target. The fence stops this server in either case.
         return True
 
@@ -271,8 +276,8 @@ class LocalServer:
 
 
 def _run_id(link: Link) -> str:
-    return fields_of(link.ask(PROCESS)[0]).get("run_id", "")
+    return fields_of(link.ask(INFO_SERVER)[0]).get("run_id", "")
 
 
-def _is_settled_replica(told: dict[str, str]) -> bool:
-    return told.get("role") == "slave" and told.get("master_failover_state", "no-failover") == "no-failover"
+def _is_settled_replica(info: dict[str, str]) -> bool:
+    return info.get("role") == "slave" and info.get("master_failover_state", "no-failover") == "no-failover"

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.lease.fencing import Clock
-from valkeyctl.agent.failover.lease.state import Seen, Timing
+from valkeyctl.agent.failover.lease.state import ObservedLease, Timing
 from valkeyctl.kube.labels import primary_lease_name
 from valkeyctl.kube.primary_lease import HolderIdentity, PrimaryLease, new_primacy, parse_primacy, path_of_primacy
 
@@ -21,17 +21,17 @@ if TYPE_CHECKING:
     from valkeyctl.kube.errors import KubeError
 
 
-ANSWER_S = 2.0
+API_TIMEOUT_S = 2.0
 """Timeout of one request to the API server, in seconds."""
 POLL_S = 0.5
 """Seconds between reads of a Lease whose renewal is overdue."""
-REST_S = 5.0
+IDLE_INTERVAL_S = 5.0
 """Seconds between reads of a Lease that has no holder or expired long ago."""
-SOURCE = "primacy"
+SOURCE = "lease"
 
 
 @dataclass(frozen=True)
-class Place:
+class LeaseRef:
     """The instance that the Lease belongs to, and the local holder identity."""
 
     namespace: str
@@ -45,7 +45,7 @@ class Place:
 
 
 @dataclass(frozen=True)
-class Job:
+class LeaseWrite:
     """A conditional write of the Lease.
 
     Attributes:
@@ -67,58 +67,61 @@ class LeaseClient:
 
     def __init__(
         self,
-        place: Place,
+        ref: LeaseRef,
         timing: Timing,
         *,
         api: Callable[[], Api],
         clock: Clock,
         log: Log,
-        news: Callable[[], None],
+        on_change: Callable[[], None],
     ) -> None:
         """Store the dependencies.
 
-        `api` creates the API client on one of the threads and may raise KubeError. `news` is called after each change.
+        `api` creates the API client on one of the threads and may raise KubeError. `on_change` is called after each
+        change.
         """
-        self._place = place
+        self._ref = ref
         self._now = clock
         self._timing = timing
         self._make_api = api
         self._api: Api | None = None
         self._log = log
-        self._on_change = news
+        self._on_change = on_change
         self._lock = threading.RLock()
         self._work = threading.Event()
-        self._job: Job | None = None
+        self._pending: LeaseWrite | None = None
         self._last_warning = ""
         self.busy = False
-        self.seen: Seen | None = None
-        self.anew: PrimaryLease | None = None
-        self.handed_since: float | None = None
-        self.heard_at = self.in_touch_since = self.renewed_at = self.tried_at = self.doubtful_until = float("-inf")
+        self.observed: ObservedLease | None = None
+        self.replacement: PrimaryLease | None = None
+        self.switchover_since: float | None = None
+        self.last_response_at = self.api_reachable_since = self.renewed_at = self.tried_at = self.rolled_back_until = (
+            float("-inf")
+        )
         self._polled_at = float("-inf")
 
     @property
-    def in_touch(self) -> bool:
+    def api_reachable(self) -> bool:
         """Return whether the API server responded recently."""
-        return self._now() - self.heard_at < self._max_gap_s
+        return self._now() - self.last_response_at < self._max_gap_s
 
     @property
     def _max_gap_s(self) -> float:
-        """Return the longest normal gap between responses, in seconds. Even an idle Lease is polled every `REST_S`."""
-        return max(REST_S, 1.5 * self._timing.renew_s) + ANSWER_S + POLL_S
+        """Return the longest normal gap between responses, in seconds. Even an idle Lease is polled."""
+        return max(IDLE_INTERVAL_S, 1.5 * self._timing.renew_s) + API_TIMEOUT_S + POLL_S
 
     def _record_response(self) -> None:
         now = self._now()
-        if now - self.heard_at >= self._max_gap_s:
-            self.in_touch_since = now
-        self.heard_at = now
+        if now - self.last_response_at >= self._max_gap_s:
+            self.api_reachable_since = now
+        self.last_response_at = now
 
-    def submit(self, job: Job) -> bool:
+    def submit(self, write: LeaseWrite) -> bool:
         """Queue a write of the Lease; return False if another write is in flight."""
         with self._lock:
             if self.busy:
                 return False
-            self.busy, self._job, self.tried_at = True, job, self._now()
+            self.busy, self._pending, self.tried_at = True, write, self._now()
         self._work.set()
         return True
 
@@ -132,13 +135,13 @@ class LeaseClient:
     def step(self) -> None:
         """Send the queued write, or read the Lease if a poll is due. Blocks on the API server."""
         with self._lock:
-            job = self._job
-        if job is not None:
+            write = self._pending
+        if write is not None:
             try:
-                self._write(job)
+                self._write(write)
             finally:
                 with self._lock:
-                    self._job, self.busy = None, False
+                    self._pending, self.busy = None, False
                 self._on_change()
         elif self._now() >= self._next_poll_at():
             self._poll()
@@ -150,20 +153,20 @@ class LeaseClient:
         while (api := self._connected()) is None:
             if stopping.wait(POLL_S):
                 return
-        place = self._place
+        ref = self._ref
         watch = Follow(
             api,
-            path_of_primacy(place.namespace),
-            primary_lease_name(place.instance),
-            seen=lambda obj: None if obj is None else self.note(obj),
+            path_of_primacy(ref.namespace),
+            primary_lease_name(ref.instance),
+            seen=lambda obj: None if obj is None else self.update_cache(obj),
             failed=self._failed,
-            pause_s=(POLL_S, REST_S),
+            pause_s=(POLL_S, IDLE_INTERVAL_S),
         )
-        thread = threading.Thread(target=watch.run, name="primacy-watch", daemon=True)
+        thread = threading.Thread(target=watch.run, name="lease-watch", daemon=True)
         thread.start()
         while not stopping.wait(1.0):
             if not thread.is_alive():
-                raise RuntimeError("the watch of the Lease ended")
+                raise RuntimeError("the Lease watch thread exited")
         watch.stop()
 
     # --- Internals ---------------------------------------------------------------------------------------------------
@@ -171,25 +174,25 @@ class LeaseClient:
     def _next_poll_at(self) -> float:
         """Return the time of the next poll. The watch delivers every renewal, so poll only when one is overdue."""
         pause_s = POLL_S
-        cached = self.seen
-        if cached is not None and (cached.lease.holder is None or self._now() - cached.since > 4 * cached.take_s):
-            pause_s = REST_S
+        cached = self.observed
+        if cached is not None and (cached.lease.holder is None or self._now() - cached.since > 4 * cached.expiry_s):
+            pause_s = IDLE_INTERVAL_S
         quiet_until = float("-inf") if cached is None else cached.since + 1.5 * self._timing.renew_s
         return max(self._polled_at + pause_s, quiet_until)
 
     def _poll(self) -> None:
         from valkeyctl.kube.errors import KubeError  # noqa: PLC0415
 
-        api, before = self._connected(), self.seen
+        api, before = self._connected(), self.observed
         self._polled_at = self._now()
         if api is None:
             return
         try:
-            obj = api.find(self._place.lease)
+            obj = api.find(self._ref.lease)
             if obj is None:
                 self._handle_missing(api)
                 return
-            self.note(obj, before=before)
+            self.update_cache(obj, before=before)
         except KubeError as error:
             self._failed(error)
         else:
@@ -200,17 +203,17 @@ class LeaseClient:
         from valkeyctl.kube.desired_state import read_desired_state  # noqa: PLC0415
 
         self._record_response()
-        place = self._place
-        state = read_desired_state(api, place.namespace, place.instance)
+        ref = self._ref
+        state = read_desired_state(api, ref.namespace, ref.instance)
         if state is None or state.automatic_failover_s is None:
-            self.anew = None
+            self.replacement = None
             return
-        replacement = new_primacy(place.namespace, place.instance, state.owner, duration_s=state.automatic_failover_s)
-        self.anew = parse_primacy(replacement, place.instance)
-        self._warn_once("the Lease was deleted: the primary makes it anew, and where there is none, `pulumi up` does")
+        replacement = new_primacy(ref.namespace, ref.instance, state.owner, duration_s=state.automatic_failover_s)
+        self.replacement = parse_primacy(replacement, ref.instance)
+        self._warn_once("the Lease was deleted: the primary recreates it; if there is no primary, run `pulumi up`")
         self._on_change()
 
-    def _write(self, job: Job) -> None:
+    def _write(self, write: LeaseWrite) -> None:
         from valkeyctl.kube.errors import ApiConflict, ApiInvalid, KubeError  # noqa: PLC0415
 
         api = self._connected()
@@ -218,38 +221,40 @@ class LeaseClient:
             return
         sent_at = self.tried_at = self._now()
         try:
-            obj = api.replace(self._place.lease, job.body)
+            obj = api.replace(self._ref.lease, write.body)
         except (ApiConflict, ApiInvalid):
             # The Lease was modified, deleted or recreated since it was read.
             self._poll()
         except KubeError as error:
             self._failed(error)
         else:
-            self.note(obj)
-            job.done(sent_at, parse_primacy(obj, self._place.instance))
+            self.update_cache(obj)
+            write.done(sent_at, parse_primacy(obj, self._ref.instance))
 
-    def note(self, known: Object, *, before: Seen | None = None) -> None:
+    def update_cache(self, obj: Object, *, before: ObservedLease | None = None) -> None:
         """Cache a Lease object from the API server, unless it is not newer than the cached one.
 
         Watch events can arrive late, so an older resourceVersion is normally ignored. A direct read is different:
         `before` is the cached Lease from when the read began. If the cache has not changed since, an older version
-        means that the API server's store was restored from a backup. That version is accepted, and `doubtful_until`
+        means that the API server's store was restored from a backup. That version is accepted, and `rolled_back_until`
         blocks promotion until the deadline of any later holder has passed.
         """
-        now, lease = self._now(), parse_primacy(known, self._place.instance)
+        now, lease = self._now(), parse_primacy(obj, self._ref.instance)
         with self._lock:
             self._record_response()
-            self.anew, last = None, self.seen
-            current = Seen(lease, now)
+            self.replacement, last = None, self.observed
+            current = ObservedLease(lease, now)
             if last is not None and not _is_newer(lease.version, last.lease.version):
                 if last is not before or lease.version == last.lease.version:
                     return
-                self.doubtful_until = now + max(last.take_s, current.take_s)
-                self._log.warning(SOURCE, "the API server has an older Lease than before, and that counts from now on")
-            is_target = lease.holder == self._place.me and lease.yielding is not None
+                self.rolled_back_until = now + max(last.expiry_s, current.expiry_s)
+                self._log.warning(SOURCE, "accepting an older Lease resourceVersion: the API server was rolled back")
+            is_target = lease.holder == self._ref.me and lease.yielding is not None
             same = last is not None and last.lease.yielding == lease.yielding
-            self.handed_since = (self.handed_since if same and self.handed_since else now) if is_target else None
-            self.seen = current
+            self.switchover_since = (
+                (self.switchover_since if same and self.switchover_since else now) if is_target else None
+            )
+            self.observed = current
         self._on_change()
 
     def _connected(self) -> Api | None:
@@ -257,13 +262,13 @@ class LeaseClient:
 
         if self._api is None:
             try:
-                self._api = self._make_api().hasty(ANSWER_S)
+                self._api = self._make_api().hasty(API_TIMEOUT_S)
             except KubeError as error:
                 self._failed(error)
         return self._api
 
     def _failed(self, error: KubeError) -> None:
-        self._warn_once(f"the Lease can't be read or written: {error}")
+        self._warn_once(f"cannot read or write the Lease: {error}")
 
     def _warn_once(self, text: str) -> None:
         if text != self._last_warning:

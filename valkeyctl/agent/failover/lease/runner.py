@@ -12,9 +12,9 @@ from valkeyctl.agent import http
 from valkeyctl.agent.client import Link, connected
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover.base import StartAs, Told, Wait
-from valkeyctl.agent.failover.lease.controller import LOOK_S, LeaseController, Server
+from valkeyctl.agent.failover.lease.controller import POLL_TIMEOUT_S, LeaseController, ServerMonitor
 from valkeyctl.agent.failover.lease.fencing import Fence, PersistentState, boot_time
-from valkeyctl.agent.failover.lease.lease_client import LeaseClient, Place
+from valkeyctl.agent.failover.lease.lease_client import LeaseClient, LeaseRef
 from valkeyctl.agent.failover.lease.state import EndpointOf, Timing
 from valkeyctl.agent.member_status import LeasePeerStatus, MemberStatus
 from valkeyctl.agent.monitor import Phase, ServerState
@@ -30,8 +30,8 @@ if TYPE_CHECKING:
 # ----------------------------------------------------------------------------------------------------------------------
 # Peer discovery by Pod DNS name, which works even when the API server is unreachable or has not been queried yet.
 
-EVERY_S = 15.0
-AGAIN_S = 1.0
+DNS_REFRESH_S = 15.0
+DNS_RETRY_S = 1.0
 """Minimum seconds between DNS lookups while a peer does not answer at its cached address."""
 
 
@@ -53,16 +53,16 @@ class PeerAddresses:
         """Return the last resolved address of each member."""
         return dict(self._resolved)
 
-    def look_now(self) -> None:
+    def request_refresh(self) -> None:
         """Request an early refresh, because a peer did not answer."""
         self._refresh.set()
 
     def run(self, stopping: threading.Event) -> None:
         """Refresh the addresses until `stopping` is set."""
-        while not stopping.wait(AGAIN_S):
+        while not stopping.wait(DNS_RETRY_S):
             for member in sorted(self.wanted):
                 self._resolve(member)
-            self._refresh.wait(EVERY_S)
+            self._refresh.wait(DNS_REFRESH_S)
             self._refresh.clear()
 
     def _resolve(self, member: Member) -> None:
@@ -76,18 +76,18 @@ class PeerAddresses:
 # ----------------------------------------------------------------------------------------------------------------------
 # The HA loop as a failover mode: its threads, its peer API and its interface to the rest of the agent.
 
-PATH = "/peer/primacy"
-ASK_S = 0.5
+PATH = "/peer/lease"
+PEER_TIMEOUT_S = 0.5
 """Timeout of a request to the other agents, in seconds."""
-SERVER_S = 0.3
+SERVER_TIMEOUT_S = 0.3
 """Timeout of a request to another member's server, in seconds."""
-TURN_S, REST_S = 0.1, 0.5
-"""Seconds between passes of the HA loop while an action is in progress (`TURN_S`) and while idle (`REST_S`)."""
+BUSY_INTERVAL_S, IDLE_INTERVAL_S = 0.1, 0.5
+"""Seconds between passes of the HA loop while an action is in progress, and while idle."""
 API_AFTER_S = 1.0
 """Maximum seconds by which the Lease client is delayed to let the local server start first."""
-NOBODY_S = 1.0
+NO_REPLICA_TIMEOUT_S = 1.0
 """Seconds that a stopping primary waits for an in-sync replica before it gives up the switchover."""
-REST_WITHIN_S = 5.0
+DEMOTE_TIMEOUT_S = 5.0
 """Seconds for which the demotion of a busy server is retried before shutdown."""
 
 
@@ -104,7 +104,7 @@ class LeaseFailover:
         log: Log,
         *,
         duration_s: int,
-        watch: Server,
+        watch: ServerMonitor,
         held: Callable[[], bool],
         connect: Callable[[], Link],
         passwords: Callable[[], tuple[bytes, ...]],
@@ -144,9 +144,14 @@ class LeaseFailover:
         timing, persisted, fence = Timing(duration_s), PersistentState(env.run), Fence(env.run)
         me = HolderIdentity(env.member, persisted.token)
         self._wake = threading.Event()
-        self._peer_api = PeerApi(env, passwords, PATH, "primacy ")
+        self._peer_api = PeerApi(env, passwords, PATH, "lease ")
         self._lease_client = LeaseClient(
-            Place(env.namespace, env.instance, me), timing, api=api, clock=boot_time, log=log, news=self._wake.set
+            LeaseRef(env.namespace, env.instance, me),
+            timing,
+            api=api,
+            clock=boot_time,
+            log=log,
+            on_change=self._wake.set,
         )
         self._controller = LeaseController(
             env.instance,
@@ -156,13 +161,13 @@ class LeaseFailover:
             held=held,
             connect=lambda member: self._connected(connect, member),
             endpoint_of=endpoint_of,
-            declared=declared,
-            stands_still=stands_still,
+            spec=declared,
+            failover_disabled=stands_still,
             disk_trouble=disk_trouble,
             loaded=loaded,
             fence=fence,
-            memory=persisted,
-            clerk=self._lease_client,
+            persisted=persisted,
+            lease_client=self._lease_client,
             others=self,
             clock=boot_time,
             log=log,
@@ -194,7 +199,7 @@ class LeaseFailover:
     @property
     def holder(self) -> Member | None:
         """Return the holder as last read, even if the Lease has expired; None if there is none or it is unknown."""
-        cached = self._lease_client.seen
+        cached = self._lease_client.observed
         return cached.lease.holder.member if cached is not None and cached.lease.holder is not None else None
 
     @property
@@ -212,8 +217,8 @@ class LeaseFailover:
         """
         if self.is_primary:
             return self._env.member
-        cached = self._lease_client.seen
-        if cached is None or cached.lease.holder is None or boot_time() - cached.since >= cached.take_s:
+        cached = self._lease_client.observed
+        if cached is None or cached.lease.holder is None or boot_time() - cached.since >= cached.expiry_s:
             return None
         holder = (cached.lease.yielding or cached.lease.holder).member
         return holder if holder != self._env.member else None
@@ -223,14 +228,14 @@ class LeaseFailover:
         del since
         return self.is_primary
 
-    def start_as(self, me: MemberStatus, told: Told, waited_s: float) -> StartAs | Wait:
+    def start_as(self, me: MemberStatus, peers: Told, waited_s: float) -> StartAs | Wait:
         """Let the exited server start, always as a replica, and disarm the fence."""
-        del me, told, waited_s
-        self._controller.rests = False
-        self._controller.fence.stand_down()
+        del me, peers, waited_s
+        self._controller.shutting_down = False
+        self._controller.fence.disarm()
         holder = self.holder
         if holder is None or holder == self._env.member:
-            return StartAs("the Lease will say who takes writes")
+            return StartAs("the Lease determines the primary")
         return StartAs(f"{holder} holds the Lease", follow=holder)
 
     def hand_over(self, deadline: float) -> str:
@@ -241,36 +246,48 @@ class LeaseFailover:
         """
         began_at, was_primary = time.monotonic(), False
         while (now := time.monotonic()) < deadline:
-            state = self._watch.look_again(LOOK_S)
+            state = self._watch.look_again(POLL_TIMEOUT_S)
             if state.phase is Phase.SILENT and self._controller.fence.until is not None:
-                time.sleep(TURN_S / 2)
+                time.sleep(BUSY_INTERVAL_S / 2)
                 continue
             if not state.serving:
-                return f"the server is {state.phase}"
+                return f"switchover skipped: the server is {state.phase}"
             if state.is_replica:
-                return "handed over: the server is a replica now" if was_primary else "the server is a replica"
+                return (
+                    "switchover complete: the server is a replica now"
+                    if was_primary
+                    else "no switchover needed: the server is a replica"
+                )
             was_primary = True
-            self._controller.leave_until = boot_time() + (deadline - now)
+            self._controller.switchover_deadline = boot_time() + (deadline - now)
             self._wake.set()
-            if not self._controller.in_sync and now - began_at > NOBODY_S and self._controller.rest():
-                return "there is no replica in sync to hand over to"
-            time.sleep(TURN_S / 2)
-        self._controller.rest()
-        return "no replica took over in time"
+            if (
+                not self._controller.in_sync
+                and now - began_at > NO_REPLICA_TIMEOUT_S
+                and self._controller.demote_for_shutdown()
+            ):
+                return "switchover skipped: no replica is in sync"
+            time.sleep(BUSY_INTERVAL_S / 2)
+        self._controller.demote_for_shutdown()
+        return "switchover failed: no replica was promoted in time"
 
     def rest(self) -> None:
         """Demote the server and disarm the fence, so that the watchdog cannot interrupt its shutdown."""
-        deadline = time.monotonic() + REST_WITHIN_S
-        while not self._controller.rest() and self._watch.state.phase is not Phase.DOWN and time.monotonic() < deadline:
-            time.sleep(TURN_S)
+        deadline = time.monotonic() + DEMOTE_TIMEOUT_S
+        while (
+            not self._controller.demote_for_shutdown()
+            and self._watch.state.phase is not Phase.DOWN
+            and time.monotonic() < deadline
+        ):
+            time.sleep(BUSY_INTERVAL_S)
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
         """Start the helper threads and run the HA loop until `stopping` is set. Re-raises a helper thread's error."""
         helpers: dict[str, Callable[[], None]] = {
-            "primacy-names": lambda: self._names.run(stopping),
-            "primacy-fence": lambda: self._enforce_deadline(stopping),
-            "primacy-lease": lambda: self._after_server_start(stopping, lambda: self._lease_client.run(stopping)),
-            "primacy-follow": lambda: self._after_server_start(stopping, lambda: self._lease_client.follow(stopping)),
+            "lease-dns": lambda: self._names.run(stopping),
+            "lease-fence": lambda: self._enforce_deadline(stopping),
+            "lease-client": lambda: self._after_server_start(stopping, lambda: self._lease_client.run(stopping)),
+            "lease-follow": lambda: self._after_server_start(stopping, lambda: self._lease_client.follow(stopping)),
         }
         for name, work in helpers.items():
             threading.Thread(target=self._run_helper, args=(name, work, stopping), name=name, daemon=True).start()
@@ -279,9 +296,9 @@ class LeaseFailover:
             if self._failed is not None:
                 raise self._failed
             self._names.wanted = self._controller.others
-            busy = self._controller.turn()
+            busy = self._controller.run_pass()
             self._notify_primary_change()
-            self._wake.wait(TURN_S if busy else REST_S)
+            self._wake.wait(BUSY_INTERVAL_S if busy else IDLE_INTERVAL_S)
             self._wake.clear()
 
     # --- Peer API ----------------------------------------------------------------------------------------------------
@@ -290,9 +307,9 @@ class LeaseFailover:
         """Send the status `own` to `members` in parallel and return their statuses, omitting those that time out."""
         self._update_addresses()
         self._sent_status = MemberStatus(own.member, lease=own)
-        statuses = self._peers.ask(members, ASK_S)
+        statuses = self._peers.ask(members, PEER_TIMEOUT_S)
         if len(statuses) < len(members):
-            self._names.look_now()
+            self._names.request_refresh()
         return {member: status.lease for member, status in statuses.items() if status.lease is not None}
 
     def _update_addresses(self) -> None:
@@ -306,17 +323,17 @@ class LeaseFailover:
         assert self._sent_status is not None  # noqa: S101 - `ask` has just set it
         return self._sent_status
 
-    def _handle_peer_request(self, asked: http.Request) -> http.Response:
-        """Handle a peer's status request, which may also request a failsafe promise."""
-        if asked.method != "POST":
-            return http.Response(405, b"arbiters ask by POST\n", {"Allow": "POST"})
+    def _handle_peer_request(self, request: http.Request) -> http.Response:
+        """Handle a peer's status request, which may also request a failsafe grant."""
+        if request.method != "POST":
+            return http.Response(405, b"method not allowed\n", {"Allow": "POST"})
         try:
-            peer, nonce = self._peer_api.read_question(asked)
+            peer, nonce = self._peer_api.read_question(request)
         except NotOurs as error:
             return http.Response(403, f"{error}\n".encode())
         if peer.lease is None:
             return http.Response(400, b"the status has no Lease section\n")
-        own = self._controller.hear(peer.lease)
+        own = self._controller.handle_peer_status(peer.lease)
         return self._peer_api.answer(peer.member, nonce, MemberStatus(own.member, lease=own))
 
     def _connected(self, connect: Callable[[], Link], member: Member) -> Link:
@@ -326,13 +343,13 @@ class LeaseFailover:
         # Connect by IP address: the HA loop must not wait for DNS, which may have failed with the primary's machine.
         address = self._peers.addresses().get(member) or endpoint.address
         if not address:
-            raise ConnectionError(f"nobody knows where {member} is")
-        return connected(address, endpoint.port, self._passwords(), SERVER_S, secure=secure(self._env))
+            raise ConnectionError(f"the address of {member} is unknown")
+        return connected(address, endpoint.port, self._passwords(), SERVER_TIMEOUT_S, secure=secure(self._env))
 
     # --- Threads -----------------------------------------------------------------------------------------------------
 
     def _enforce_deadline(self, stopping: threading.Event) -> None:
-        while not stopping.wait(self._controller.keep_in_time()):
+        while not stopping.wait(self._controller.enforce_deadline()):
             pass
 
     def _notify_primary_change(self) -> None:
@@ -344,7 +361,7 @@ class LeaseFailover:
         """Run `work` once the server has started or `API_AFTER_S` has passed: importing the API client is slow."""
         deadline = time.monotonic() + API_AFTER_S
         while self._watch.state.phase is Phase.DOWN and time.monotonic() < deadline:
-            if stopping.wait(TURN_S / 2):
+            if stopping.wait(BUSY_INTERVAL_S / 2):
                 return
         work()
 
@@ -355,5 +372,5 @@ class LeaseFailover:
             self._failed = error
         else:
             if not stopping.is_set():
-                self._failed = RuntimeError(f"{name} ended by itself")
+                self._failed = RuntimeError(f"thread {name} exited unexpectedly")
         self._wake.set()

@@ -8,24 +8,23 @@ from functools import cached_property
 from typing import TypeAlias
 
 from valkeyctl.agent.member_status import LeasePeerStatus
-from valkeyctl.dataplane.info import is_database, is_replica_entry
+from valkeyctl.dataplane.info import StillLoading, is_database, is_replica_entry
 from valkeyctl.dataplane.model import Address, Endpoint, Member
-from valkeyctl.dataplane.replication import parse
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
-from valkeyctl.dataplane.replication.model import Outcome, ReplicationSpec, ReplicationView, ServerView
+from valkeyctl.dataplane.replication.model import Outcome, ReplicationSpec, ReplicationView, ServerView, server_view
 from valkeyctl.dataplane.view import ReplicaLink, Unreachable, Why
 from valkeyctl.kube.primary_lease import HolderIdentity, PrimaryLease
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Timing. The package docstring shows the resulting timeline.
 
-KILL_S = 0.5
+KILL_MARGIN_S = 0.5
 """Seconds before the end of the Lease duration at which watchdog.sh kills a server that may still accept writes."""
-SOFT_S = 1.0
+DEMOTE_MARGIN_S = 1.0
 """Seconds before the hard deadline at which the agent demotes its server, which keeps the data in memory."""
-WAIT_S = 0.5
+CLOCK_DRIFT_S = 0.5
 """Seconds that other members wait beyond the Lease duration, because clocks run at slightly different speeds."""
-ENOUGH_S = 0.75
+MIN_REMAINING_S = 0.75
 """Minimum seconds that must remain before the soft deadline for a server to be promoted."""
 
 RETRY_S = 0.5
@@ -49,23 +48,23 @@ class Timing:
     @property
     def soft_s(self) -> float:
         """Return the soft deadline, at which the agent demotes its server."""
-        return self.hard_s - SOFT_S
+        return self.hard_s - DEMOTE_MARGIN_S
 
     @property
     def hard_s(self) -> float:
         """Return the hard deadline, at which watchdog.sh kills the server."""
-        return self.duration_s - KILL_S
+        return self.duration_s - KILL_MARGIN_S
 
     @property
-    def promise_s(self) -> float:
-        """Return how long a failsafe promise not to take over lasts."""
+    def failsafe_s(self) -> float:
+        """Return how long a failsafe grant not to take over lasts."""
         return float(self.duration_s)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The `INFO` fields that the HA loops exchange.
 
-FACTS = frozenset(
+SHARED_INFO_FIELDS = frozenset(
     {
         "aof_enabled",
         "async_loading",
@@ -92,12 +91,16 @@ FACTS = frozenset(
         "valkey_version",
     }
 )
-"""The `INFO` fields used to compare servers (`dataplane.replication.parse.server_view`), except `dbN` and `slaveN`."""
+"""The `INFO` fields used to compare servers (`dataplane.replication.model.server_view`), except `dbN` and `slaveN`."""
 
 
-def facts_of(info: Mapping[str, str]) -> Mapping[str, str]:
+def shared_info(info: Mapping[str, str]) -> Mapping[str, str]:
     """Return the `INFO` fields that are sent to peers."""
-    return {name: value for name, value in info.items() if name in FACTS or is_database(name) or is_replica_entry(name)}
+    return {
+        name: value
+        for name, value in info.items()
+        if name in SHARED_INFO_FIELDS or is_database(name) or is_replica_entry(name)
+    }
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -108,66 +111,70 @@ EndpointOf = Callable[[Member], Endpoint]
 
 
 @dataclass(frozen=True)
-class Choice:
-    """The result of an election: the next primary in `heir`, or None with a reason for the log in `why`."""
+class Election:
+    """The result of an election: the next primary in `winner`, or None with a reason for the log in `why`."""
 
-    heir: Member | None
+    winner: Member | None
     why: str = ""
 
 
-def choose(spec: ReplicationSpec, words: Mapping[Member, LeasePeerStatus], endpoint_of: EndpointOf) -> Choice:
-    """Choose the next primary among the members whose statuses are in `words`. Pure.
+def choose(spec: ReplicationSpec, peers: Mapping[Member, LeasePeerStatus], endpoint_of: EndpointOf) -> Election:
+    """Choose the next primary among the members whose statuses are in `peers`. Pure.
 
     The caller must know that no other server can accept writes: if any member has data of known age, the election does
-    not wait for members missing from `words`. `spec.last_primary` must be the last holder.
+    not wait for members missing from `peers`. `spec.last_primary` must be the last holder.
     """
     view = ReplicationView(
-        spec.instance, {member: _outcome(words.get(member), endpoint_of(member)) for member in spec.everybody}
+        spec.instance, {member: _outcome(peers.get(member), endpoint_of(member)) for member in spec.everybody}
     )
     outcomes = {member: _drop_dead_link(view, outcome) for member, outcome in view.outcomes.items()}
-    view = ReplicationView(spec.instance, outcomes, due={status.stream: status.due for status in words.values()})
+    view = ReplicationView(spec.instance, outcomes, due={status.stream: status.due for status in peers.values()})
     decision = decide_primary(ReplicationState(replace(spec, patience_s=0.0, decided_elsewhere=False), view))
     if decision.problem is not None:
-        return Choice(None, decision.problem.reason)
+        return Election(None, decision.problem.reason)
     if decision.waits:
-        return Choice(None, "; ".join(f"{member}: {what}" for member, what in decision.waits))
+        return Election(
+            None, "; ".join(f"{member}: wait until {description}" for member, description in decision.waits)
+        )
     winner = decision.primary or decision.heir
-    return Choice(winner.member) if winner is not None else Choice(None, "nobody answers")
+    return Election(winner.member) if winner is not None else Election(None, "no member is reachable")
 
 
-def view_of(word: LeasePeerStatus, endpoint: Endpoint) -> ServerView | None:
+def view_of(status: LeasePeerStatus, endpoint: Endpoint) -> ServerView | None:
     """Convert a status to a `ServerView`; return None if the server is not serving or its `INFO` cannot be parsed."""
-    text = "\n".join(f"{name}:{value}" for name, value in word.facts.items())
+    text = "\n".join(f"{name}:{value}" for name, value in status.facts.items())
     try:
-        view = parse.server_view(endpoint, text.encode(), [b"", b""])
-    except (parse.StillLoading, ValueError, LookupError):
+        view = server_view(endpoint, text.encode(), [b"", b""])
+    except (StillLoading, ValueError, LookupError):
         return None
-    if word.kept and view.link is not None:
+    if status.kept and view.link is not None:
         # The agent knows that this process was a primary or in sync with one, although `INFO` does not show it.
         view = replace(view, link=replace(view.link, was_up=True))
     return view
 
 
-def _outcome(word: LeasePeerStatus | None, endpoint: Endpoint) -> Outcome:
-    if word is None:
-        return Unreachable(endpoint, Why.NO_ANSWER, "its agent doesn't answer", for_s=1.0)
-    why = Why.LOADING if word.phase == "loading" else Why.CONNECT_FAILED
-    return view_of(word, endpoint) or Unreachable(endpoint, why, f"its server is {word.phase}", for_s=1.0)
+def _outcome(status: LeasePeerStatus | None, endpoint: Endpoint) -> Outcome:
+    if status is None:
+        return Unreachable(endpoint, Why.NO_ANSWER, "its agent does not respond", for_s=1.0)
+    why = Why.LOADING if status.phase == "loading" else Why.CONNECT_FAILED
+    return view_of(status, endpoint) or Unreachable(endpoint, why, f"its server is {status.phase}", for_s=1.0)
 
 
-def _drop_dead_link(view: ReplicationView, one: Outcome) -> Outcome:
+def _drop_dead_link(view: ReplicationView, outcome: Outcome) -> Outcome:
     """Mark a replica's link as down if its primary did not answer, because that primary no longer accepts writes."""
-    if not isinstance(one, ServerView) or one.link is None or view.member_at(one.upstream) in view.nodes:
-        return one
-    return replace(one, link=ReplicaLink(up=False, syncing=one.link.syncing, was_up=one.link.was_up), cut_off_s=0)
+    if not isinstance(outcome, ServerView) or outcome.link is None or view.member_at(outcome.upstream) in view.nodes:
+        return outcome
+    return replace(
+        outcome, link=ReplicaLink(up=False, syncing=outcome.link.syncing, was_up=outcome.link.was_up), cut_off_s=0
+    )
 
 
-def address_of(word: LeasePeerStatus) -> Address | None:
+def upstream_address(status: LeasePeerStatus) -> Address | None:
     """Return the address from which a replica is configured to replicate; None for any other server."""
-    facts = word.facts
-    if facts.get("role") != "slave":
+    info = status.facts
+    if info.get("role") != "slave":
         return None
-    return Address(facts.get("master_host", ""), int(facts.get("master_port", "0") or 0))
+    return Address(info.get("master_host", ""), int(info.get("master_port", "0") or 0))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -175,19 +182,19 @@ def address_of(word: LeasePeerStatus) -> Address | None:
 
 
 @dataclass(frozen=True)
-class Seen:
+class ObservedLease:
     """The Lease as last read, and the time at which this resourceVersion was first read (`since`)."""
 
     lease: PrimaryLease
     since: float
 
     @property
-    def take_s(self) -> float:
+    def expiry_s(self) -> float:
         """Return the seconds for which the Lease must stay unchanged before another member may take it.
 
         This uses the duration that the holder wrote, which can differ from the local one during a rolling update.
         """
-        return self.lease.duration_s + WAIT_S
+        return self.lease.duration_s + CLOCK_DRIFT_S
 
 
 @dataclass(frozen=True)
@@ -197,30 +204,31 @@ class LeaseState:
     Attributes:
         spec: The desired state; None until it is known.
         own: This member's status, from a recent poll of its server.
-        stands_still: Whether the spec disables automatic failover. This loop then runs only until its Pod is replaced.
-        seen: The Lease as last read; None before the first read.
-        anew: The Lease to create in place of a deleted one; None unless the Lease was deleted.
-        until: The fence's hard deadline; None if the server may not accept writes.
+        failover_disabled: Whether the spec disables automatic failover. This loop then runs only until its Pod is
+            replaced.
+        observed: The Lease as last read; None before the first read.
+        replacement: The Lease to create in place of a deleted one; None unless the Lease was deleted.
+        writable_until: The fence's hard deadline; None if the server may not accept writes.
         renewed_at: When the last successful renewal was sent.
         tried_at: When the last write of the Lease was attempted.
-        sought_at: When failsafe promises were last requested.
-        handed_since: When the Lease was first read with this member as the target of the current switchover.
-        in_touch_since: Since when the API server has been reachable.
-        doubtful_until: Until when another server may accept writes under a Lease version that the API server lost in a
-            restore from backup.
-        abreast_at: When the local server last had current data, as the primary or as a replica linked to it.
-        above_heard_at: When the local server last received data from its primary, or was a primary itself.
-        least_replicas: The local server's `min-replicas-to-write`.
+        failsafe_requested_at: When failsafe grants were last requested.
+        switchover_since: When the Lease was first read with this member as the target of the current switchover.
+        api_reachable_since: Since when the API server has been reachable.
+        rolled_back_until: Until when another server may accept writes under a Lease version that the API server lost in
+            a restore from backup.
+        in_sync_at: When the local server last had current data, as the primary or as a replica linked to it.
+        upstream_io_at: When the local server last received data from its primary, or was a primary itself.
+        min_replicas: The local server's `min-replicas-to-write`.
         acked_at: When each replica last acknowledged its offset to the local server.
         busy: Whether a write of the Lease is in flight.
-        words: The statuses that the peers just returned; None if they have not been queried.
+        peers: The statuses that the peers just returned; None if they have not been queried.
         in_sync: The replicas that were in sync when the local server was last observed as the primary.
         candidates: The members that may take the Lease from this holder.
-        promised_until: Until when this member has promised not to take over.
-        leave: Whether the local server is about to stop and should switch over first.
-        rests: Whether the local server is about to stop without a switchover and must not accept writes.
-        not_again_before: The earliest time to retry a failed switchover.
-        relieved_at: When the local server last switched over while its disk was failing.
+        failsafe_until: Until when this member has promised not to take over.
+        stopping: Whether the local server is about to stop and should switch over first.
+        shutting_down: Whether the local server is about to stop without a switchover and must not accept writes.
+        retry_switchover_at: The earliest time to retry a failed switchover.
+        disk_switchover_at: When the local server last switched over while its disk was failing.
     """
 
     now: float
@@ -229,33 +237,33 @@ class LeaseState:
     endpoint_of: EndpointOf
     spec: ReplicationSpec | None
     own: LeasePeerStatus
-    stands_still: bool = False
-    seen: Seen | None = None
-    anew: PrimaryLease | None = None
-    until: float | None = None
+    failover_disabled: bool = False
+    observed: ObservedLease | None = None
+    replacement: PrimaryLease | None = None
+    writable_until: float | None = None
     renewed_at: float = float("-inf")
     tried_at: float = float("-inf")
-    sought_at: float = float("-inf")
-    handed_since: float | None = None
-    in_touch_since: float = float("-inf")
-    doubtful_until: float = float("-inf")
-    abreast_at: float = float("inf")
-    above_heard_at: float = float("inf")
-    least_replicas: int = 0
+    failsafe_requested_at: float = float("-inf")
+    switchover_since: float | None = None
+    api_reachable_since: float = float("-inf")
+    rolled_back_until: float = float("-inf")
+    in_sync_at: float = float("inf")
+    upstream_io_at: float = float("inf")
+    min_replicas: int = 0
     acked_at: Mapping[Member, float] = field(default_factory=dict[Member, float])
     busy: bool = False
-    words: Mapping[Member, LeasePeerStatus] | None = None
+    peers: Mapping[Member, LeasePeerStatus] | None = None
     in_sync: frozenset[Member] = field(default_factory=frozenset[Member])
     candidates: frozenset[Member] = field(default_factory=frozenset[Member])
-    promised_until: float = 0.0
-    leave: bool = False
-    rests: bool = False
-    not_again_before: float = float("-inf")
-    relieved_at: float = float("-inf")
+    failsafe_until: float = 0.0
+    stopping: bool = False
+    shutting_down: bool = False
+    retry_switchover_at: float = float("-inf")
+    disk_switchover_at: float = float("-inf")
 
     @property
     def lease(self) -> PrimaryLease | None:
-        return self.seen.lease if self.seen else None
+        return self.observed.lease if self.observed else None
 
     @property
     def holds(self) -> bool:
@@ -270,38 +278,38 @@ class LeaseState:
     @property
     def members(self) -> frozenset[Member]:
         """Return the peers to query: the members in the spec and the candidates."""
-        declared = frozenset(self.spec.everybody) if self.spec else frozenset[Member]()
-        return (declared | self.others) - {self.me.member}
+        desired = frozenset(self.spec.everybody) if self.spec else frozenset[Member]()
+        return (desired | self.others) - {self.me.member}
 
     @property
     def age_s(self) -> float:
         """Return the seconds for which the Lease has been observed unchanged."""
-        return self.now - self.seen.since if self.seen is not None else 0.0
+        return self.now - self.observed.since if self.observed is not None else 0.0
 
     @property
     def expired(self) -> bool:
-        """Return whether the Lease has expired by the local clock, including the margin `WAIT_S`."""
-        return self.seen is not None and self.age_s >= self.seen.take_s
+        """Return whether the Lease has expired by the local clock, including the margin `CLOCK_DRIFT_S`."""
+        return self.observed is not None and self.age_s >= self.observed.expiry_s
 
     @property
-    def doubtful(self) -> bool:
+    def rolled_back(self) -> bool:
         """Return whether the Lease was just restored from a backup, so that a later holder may still be writable."""
-        return self.now < self.doubtful_until
+        return self.now < self.rolled_back_until
 
     @property
     def missed_s(self) -> float:
-        """Return a lower bound, in seconds, on how long the holder kept renewing after `abreast_at`."""
-        return max(0.0, self.seen.since - self.abreast_at) if self.seen is not None else 0.0
+        """Return a lower bound, in seconds, on how long the holder kept renewing after `in_sync_at`."""
+        return max(0.0, self.observed.since - self.in_sync_at) if self.observed is not None else 0.0
 
     @property
-    def unheard_s(self) -> float:
-        """Return a lower bound, in seconds, on how long the holder kept renewing after `above_heard_at`."""
-        return self.seen.since - self.above_heard_at if self.seen is not None else 0.0
+    def unreachable_s(self) -> float:
+        """Return a lower bound, in seconds, on how long the holder kept renewing after `upstream_io_at`."""
+        return self.observed.since - self.upstream_io_at if self.observed is not None else 0.0
 
     @property
-    def left_s(self) -> float:
+    def remaining_s(self) -> float:
         """Return the seconds until the soft deadline; 0 if the fence is not armed."""
-        return 0.0 if self.until is None else self.until - SOFT_S - self.now
+        return 0.0 if self.writable_until is None else self.writable_until - DEMOTE_MARGIN_S - self.now
 
     def is_due(self, every_s: float) -> bool:
         """Return whether no write of the Lease is in flight and the last attempt was at least `every_s` seconds ago."""
@@ -310,15 +318,15 @@ class LeaseState:
     @cached_property
     def upstream(self) -> Member | None:
         """Return the member that the local server replicates from; None for a primary or an unknown address."""
-        return self.member_at(address_of(self.own))
+        return self.member_at(upstream_address(self.own))
 
-    def member_at(self, at: Address | None) -> Member | None:
+    def member_at(self, address: Address | None) -> Member | None:
         """Return the member with this host name or IP address and port, or None."""
-        if at is None:
+        if address is None:
             return None
         for member in self.members | {self.me.member}:
             endpoint = self.endpoint_of(member)
-            if at.host in (endpoint.host, endpoint.address) and at.port == endpoint.port:
+            if address.host in (endpoint.host, endpoint.address) and address.port == endpoint.port:
                 return member
         return None
 
@@ -331,12 +339,12 @@ class Idle:
 
 
 @dataclass(frozen=True)
-class Ask:
+class QueryPeers:
     """A request to query the status of all peers and then decide again."""
 
 
 @dataclass(frozen=True)
-class Hold:
+class HoldLease:
     """A write of the Lease with this Pod as the holder, to renew it, acquire it or take it back.
 
     `after` is the former holder, for as long as it may still accept writes. While it is set, this agent does not
@@ -348,7 +356,7 @@ class Hold:
 
 
 @dataclass(frozen=True)
-class Give:
+class TransferLease:
     """A write of the Lease that transfers it to another holder.
 
     With `yielding`, the local server remains the primary until the switchover completes. Without it, the local server
@@ -361,7 +369,7 @@ class Give:
 
 
 @dataclass(frozen=True)
-class SeekPromises:
+class RequestFailsafe:
     """A failsafe request: the Lease cannot be renewed, so all candidates must promise not to take over."""
 
 
@@ -373,7 +381,7 @@ class Promote:
 
 
 @dataclass(frozen=True)
-class StopWrites:
+class Demote:
     """The demotion of the local server to a replica of `to`, or of an unreachable address if `to` is None."""
 
     to: Member | None
@@ -381,25 +389,25 @@ class StopWrites:
 
 
 @dataclass(frozen=True)
-class Report:
+class ReportPartition:
     """A write of another member's Lease that reports the holder as unreachable from this replica."""
 
     why: str
 
 
 @dataclass(frozen=True)
-class Follow:
+class Replicate:
     """A `REPLICAOF` that points the local replica at the member `to`."""
 
     to: Member
 
 
 @dataclass(frozen=True)
-class Expect:
+class ArmFence:
     """The arming of the fence until `until` without a write of the Lease.
 
     Either the holder's server has just promoted the local server and the Lease is about to follow, or no other member
-    may take the Lease and `until` is `ALONE`.
+    may take the Lease and `until` is `NO_DEADLINE`.
     """
 
     until: float
@@ -413,5 +421,15 @@ class Switchover:
 
 
 Action: TypeAlias = (
-    Idle | Ask | Hold | Give | SeekPromises | Promote | StopWrites | Report | Follow | Expect | Switchover
+    Idle
+    | QueryPeers
+    | HoldLease
+    | TransferLease
+    | RequestFailsafe
+    | Promote
+    | Demote
+    | ReportPartition
+    | Replicate
+    | ArmFence
+    | Switchover
 )

@@ -42,7 +42,7 @@ def test_an_only_candidate_that_comes_back_empty_gives_the_lease_to_who_has_the_
         copied = set(world.servers[TWO].log)
         world.lose_node(ZERO)
         world.disks.pop(ZERO, None)
-        stand_still(world, still=False)
+        without_automatic_failover(world, still=False)
         world.run(2 * DURATION_S)
         assert world.primary in (ONE, TWO), world.logs()
         world.run(10.0)
@@ -82,7 +82,7 @@ def test_an_only_candidate_that_is_gone_for_good_is_replaced_by_an_appointed_one
         copied = set(world.servers[TWO].log)
         world.lose_node(ZERO)
         world.pods[ZERO].dead_until = world.pods[ZERO].restart_at = float("inf")
-        stand_still(world, still=False)
+        without_automatic_failover(world, still=False)
         world.run(5 * DURATION_S)
         assert world.primary is None, world.logs()
         lease = parse_primacy(world.lease, "t")
@@ -96,12 +96,12 @@ def only_candidate(*, persistent: bool = False) -> World:
     """All have heard that agents don't fail over any more, and the holder has written that nobody else may."""
     world = World(3, persistent=persistent)
     world.run(5.0)
-    stand_still(world, still=True)
+    without_automatic_failover(world, still=True)
     world.run(5.0)
     assert parse_primacy(world.lease, "t").candidates == {ZERO}, world.logs()
     return world
 
 
-def stand_still(world: World, *, still: bool) -> None:
+def without_automatic_failover(world: World, *, still: bool) -> None:
     for pod in world.pods.values():
         pod.still = still

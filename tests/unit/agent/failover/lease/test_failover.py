@@ -125,7 +125,7 @@ def test_who_is_held_up_before_a_promotion_looks_again_whether_there_is_time(wor
             pod.in_request = True
             for _ in range(150):
                 world.tick()
-                pod.arbiter.keep_in_time()
+                pod.arbiter.enforce_deadline()
             pod.in_request = False
 
     world.before_connecting = waits

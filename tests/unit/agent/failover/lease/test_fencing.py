@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from valkeyctl.agent.failover.lease.fencing import ALONE, FENCE_FILE, Fence, PersistentState, boot_time
+from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, NO_DEADLINE, Fence, PersistentState, boot_time
 from valkeyctl.dataplane.model import Member
 
 
@@ -23,7 +23,7 @@ def test_the_time_is_told_in_hundredths(tmp_path: Path) -> None:
     fence = Fence(tmp_path)
     fence.arm(1234.567)
     assert line(tmp_path) == "primary 123456\n"
-    fence.stand_down()
+    fence.disarm()
     assert line(tmp_path) == "replica\n"
     assert fence.until is None
 
@@ -39,13 +39,13 @@ def test_the_end_is_never_moved_to_an_earlier_time(tmp_path: Path) -> None:
 def test_who_is_alone_has_no_end_until_it_is_not_alone(tmp_path: Path) -> None:
     fence = Fence(tmp_path)
     fence.arm(20.0)
-    fence.arm(ALONE)
+    fence.arm(NO_DEADLINE)
     assert line(tmp_path) == "alone\n"
     fence.arm(25.0)
     assert line(tmp_path) == "primary 2500\n"
 
 
-@pytest.mark.parametrize(("left", "until"), [("primary 2000\n", 20.0), ("alone\n", ALONE), ("replica\n", None)])
+@pytest.mark.parametrize(("left", "until"), [("primary 2000\n", 20.0), ("alone\n", NO_DEADLINE), ("replica\n", None)])
 def test_an_agent_goes_on_with_what_the_one_before_it_wrote(tmp_path: Path, left: str, until: float | None) -> None:
     (tmp_path / FENCE_FILE).write_text(left)
     assert Fence(tmp_path).until == until
@@ -70,18 +70,18 @@ def test_what_was_promised_outlives_the_agent_and_not_the_pod(tmp_path: Path) ->
     one.mkdir()
     other.mkdir()
     memory = PersistentState(one)
-    memory.promise(50.0)
-    memory.promise(40.0)
-    memory.note_candidates([Member(0, 2), Member(0, 0)])
-    memory.keep("a run")
+    memory.grant_failsafe(50.0)
+    memory.grant_failsafe(40.0)
+    memory.record_candidates([Member(0, 2), Member(0, 0)])
+    memory.record_synced("a run")
     again = PersistentState(one)
-    assert (again.token, again.promised_until, again.kept) == (memory.token, 50.0, "a run")
+    assert (again.token, again.failsafe_until, again.synced_run_id) == (memory.token, 50.0, "a run")
     assert again.candidates == {Member(0, 0), Member(0, 2)}
     assert PersistentState(other).token != memory.token
 
 
 def test_a_memory_that_is_not_understood_is_a_new_one(tmp_path: Path) -> None:
-    (tmp_path / "primacy.json").write_text("not JSON")
+    (tmp_path / "lease-state.json").write_text("not JSON")
     memory = PersistentState(tmp_path)
-    assert memory.promised_until == 0.0
+    assert memory.failsafe_until == 0.0
     assert PersistentState(tmp_path).token == memory.token

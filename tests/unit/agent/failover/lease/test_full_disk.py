@@ -65,7 +65,7 @@ def test_no_wish_moves_the_role_to_who_would_refuse_writes(world: World) -> None
 
 def test_a_primary_that_leaves_prefers_a_replica_that_takes_writes(world: World) -> None:
     world.fill_disk(ONE)
-    world.pods[ZERO].arbiter.leave_until = world.now + 8.0
+    world.pods[ZERO].arbiter.switchover_deadline = world.now + 8.0
     world.run(8.0)
     assert world.primary == TWO, world.logs()
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.agent.failover.lease.servers import Server
 from tests.unit.agent.failover.lease.world import endpoint_of, over_the_wire
-from valkeyctl.agent.failover.lease.state import choose, facts_of, view_of
+from valkeyctl.agent.failover.lease.state import choose, shared_info, view_of
 from valkeyctl.agent.member_status import LeasePeerStatus, MemberStatus
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
@@ -18,7 +18,7 @@ SPEC = ReplicationSpec("t", 2, formed=True, last_primary=0)
 def word(server: Server, *, kept: bool = True) -> LeasePeerStatus:
     pairs = (line.partition(":") for line in server.info.decode().splitlines())
     return LeasePeerStatus(
-        server.member, "a", "serving", kept=kept, info=facts_of({k: v for k, _, v in pairs}), in_touch=True
+        server.member, "a", "serving", kept=kept, info=shared_info({k: v for k, _, v in pairs}), in_touch=True
     )
 
 
@@ -77,7 +77,7 @@ def replica(member: Member, writes: int, *, was_linked: bool = True) -> Server:
 
 def chosen(*servers: Server, kept: bool = True, persistent: bool = False) -> Member | None:
     spec = ReplicationSpec("t", 2, formed=True, last_primary=0, persistent=persistent)
-    return choose(spec, {one.member: word(one, kept=kept) for one in servers}, endpoint_of).heir
+    return choose(spec, {one.member: word(one, kept=kept) for one in servers}, endpoint_of).winner
 
 
 def test_who_has_most_is_chosen() -> None:

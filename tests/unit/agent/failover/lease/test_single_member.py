@@ -25,7 +25,7 @@ def test_the_pod_that_takes_the_place_of_the_only_one_goes_on_at_once() -> None:
     """It is another seat, and waited for a whole Lease that nobody held any more."""
     with closing(World(1)) as world:
         world.run(5.0)
-        world.pods[ZERO].arbiter.leave_until = world.now + 5.0
+        world.pods[ZERO].arbiter.switchover_deadline = world.now + 5.0
         world.kill_server(ZERO)
         world.pods[ZERO].restart_at = float("inf")
         world.run(1.0)
@@ -39,7 +39,7 @@ def test_the_only_one_goes_on_also_where_its_pod_stays_after_all() -> None:
     """A container that is started again is asked to hand over, too; and the API server may be away by then."""
     with closing(World(1)) as world:
         world.run(5.0)
-        world.pods[ZERO].arbiter.leave_until = world.now + 5.0
+        world.pods[ZERO].arbiter.switchover_deadline = world.now + 5.0
         world.kill_server(ZERO)
         world.pods[ZERO].restart_at = world.now + 2.0
         world.run(1.6)

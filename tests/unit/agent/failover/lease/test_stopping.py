@@ -68,7 +68,7 @@ def primacy_of(folder: Path, busy: Busy, fence: str) -> LeaseFailover:
 
 
 def hand_over(primacy: LeaseFailover) -> None:
-    assert primacy.hand_over(time.monotonic() + 10.0) == "there is no replica in sync to hand over to"
+    assert primacy.hand_over(time.monotonic() + 10.0) == "switchover skipped: no replica is in sync"
 
 
 @pytest.mark.parametrize("stop", [hand_over, LeaseFailover.rest], ids=["nobody takes over", "all members are paused"])

@@ -99,7 +99,7 @@ def test_a_primary_that_saves_before_it_stops_is_not_ended_in_the_middle() -> No
         world.run(5.0)
         world.lose_node(ONE)
         world.pods[ONE].dead_until = float("inf")
-        world.pods[ZERO].arbiter.rest()
+        world.pods[ZERO].arbiter.demote_for_shutdown()
         server = world.servers[ZERO]
         taken = len(server.log)
         world.run(2.0)
@@ -112,7 +112,7 @@ def test_a_primary_that_saves_before_it_stops_is_not_ended_in_the_middle() -> No
 
 
 def test_who_has_rested_and_starts_again_takes_its_role_back(world: World) -> None:
-    world.pods[ZERO].arbiter.rest()
+    world.pods[ZERO].arbiter.demote_for_shutdown()
     world.run(3.0)
     assert world.primary is None
     world.kill_server(ZERO)

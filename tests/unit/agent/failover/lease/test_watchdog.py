@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from valkeyctl.agent.failover.lease.fencing import ALONE, FENCE_FILE, Fence, boot_time
+from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, NO_DEADLINE, Fence, boot_time
 
 SCRIPT = Path(__file__).resolve().parents[5] / "components" / "scripts" / "watchdog.sh"
 SERVER = """
@@ -95,9 +95,9 @@ def test_a_primary_whose_time_goes_on_is_left_alone(guarded: Guarded) -> None:
 @pytest.mark.parametrize("state", ["replica", "alone"])
 def test_others_are_left_alone(guarded: Guarded, state: str) -> None:
     fence = Fence(guarded.run)
-    fence.arm(ALONE if state == "alone" else boot_time() + 1.3)
+    fence.arm(NO_DEADLINE if state == "alone" else boot_time() + 1.3)
     if state == "replica":
-        fence.stand_down()
+        fence.disarm()
     time.sleep(2.5)
     assert guarded.process.poll() is None
 
@@ -123,7 +123,7 @@ def test_what_was_said_of_the_server_before_it_does_not_count(tmp_path: Path) ->
         time.sleep(1.5)
         assert server.process.poll() is None
         fence = Fence(tmp_path)
-        fence.stand_down()
+        fence.disarm()
         time.sleep(1.5)
         assert server.process.poll() is None
         (tmp_path / FENCE_FILE).write_text("primary 100\n")

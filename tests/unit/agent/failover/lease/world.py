@@ -24,7 +24,7 @@ from valkeyctl.agent.client import Command, Reply
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.lease.controller import LeaseController
 from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, Fence, PersistentState
-from valkeyctl.agent.failover.lease.lease_client import LeaseClient, Place
+from valkeyctl.agent.failover.lease.lease_client import LeaseClient, LeaseRef
 from valkeyctl.agent.failover.lease.state import Timing
 from valkeyctl.agent.member_status import LeasePeerStatus, MemberStatus
 from valkeyctl.agent.monitor import DatasetState, Phase, ServerState
@@ -37,7 +37,7 @@ from valkeyctl.kube.errors import ApiConflict, ApiUnreachable
 from valkeyctl.kube.primary_lease import HolderIdentity
 
 TICK_S = 0.2
-LOOK_S = 0.5
+POLL_TIMEOUT_S = 0.5
 DECLARED = "/api/v1/namespaces/n/configmaps/t-declared"
 WATCHDOG_S = 0.4
 """Seconds by which the watchdog may act late, in addition to one tick."""
@@ -169,13 +169,13 @@ class Pod:
         self.me = HolderIdentity(self.member, memory.token)
         timing, log = Timing(world.durations[self.member.ordinal]), Log(to=self.log)
         api = Api(world, self.member)
-        self.clerk = LeaseClient(
-            Place("n", "t", self.me),
+        self.lease_client = LeaseClient(
+            LeaseRef("n", "t", self.me),
             timing,
             api=lambda: api,
             clock=world.clock,
             log=log,
-            news=lambda: None,  # type: ignore[arg-type,return-value]
+            on_change=lambda: None,  # type: ignore[arg-type,return-value]
         )
         self.arbiter = LeaseController(
             "t",
@@ -185,13 +185,13 @@ class Pod:
             held=lambda: True,
             connect=self._connect,  # type: ignore[arg-type]
             endpoint_of=endpoint_of,
-            declared=lambda: world.spec,
-            stands_still=lambda: self.still,
+            spec=lambda: world.spec,
+            failover_disabled=lambda: self.still,
             disk_trouble=lambda state: disk_trouble(state.facts),
             loaded=lambda: world.loaded(self.member),
             fence=self.fence,
-            memory=memory,
-            clerk=self.clerk,
+            persisted=memory,
+            lease_client=self.lease_client,
             others=self,
             clock=world.clock,
             log=log,
@@ -212,7 +212,7 @@ class Pod:
         for member in sorted(members):
             other = self.world.pods.get(member)
             if other is not None and other.awake and not other.busy and self.world.reaches(self.member, member):
-                replies[member] = over_the_wire(other.arbiter.hear(over_the_wire(own)))
+                replies[member] = over_the_wire(other.arbiter.handle_peer_status(over_the_wire(own)))
         self.world.pause(self.member)
         return replies
 
@@ -224,22 +224,22 @@ class Pod:
         server = world.servers.get(self.member)
         if server is None or not server.alive:
             self._restart()
-        if world.now - self.looked_at >= (LOOK_S if self.watch.state.serving else TICK_S):
+        if world.now - self.looked_at >= (POLL_TIMEOUT_S if self.watch.state.serving else TICK_S):
             self.watch.look_again(0)
             self.looked_at = world.now
         self.busy = True
         try:
-            self.arbiter.keep_in_time()
+            self.arbiter.enforce_deadline()
             if not self.in_request:
                 self.busy, self.in_request = False, True
                 try:
-                    self.clerk.step()
+                    self.lease_client.step()
                 finally:
                     self.in_request = False
                 if self.busy or not self.awake:
                     return
                 self.busy = True
-            self.arbiter.turn()
+            self.arbiter.run_pass()
         finally:
             self.busy = False
 
@@ -257,9 +257,9 @@ class Pod:
         if world.now < self.restart_at:
             return
         self.restart_at = float("inf")
-        self.arbiter.rests = False
-        self.fence.stand_down()
-        observed = self.clerk.seen
+        self.arbiter.shutting_down = False
+        self.fence.disarm()
+        observed = self.lease_client.observed
         holder = observed.lease.holder.member if observed is not None and observed.lease.holder is not None else None
         world.start_server(self.member, holder if holder != self.member else None)
 
@@ -462,7 +462,7 @@ class World:
         for member, pod in self.pods.items():
             pod.watchdog()
             if self.lease and pod.awake and not pod.busy and member not in self.cut_from_api:
-                pod.clerk.note(self.lease)  # a watch event
+                pod.lease_client.update_cache(self.lease)  # a watch event
         for server in self.servers.values():
             previous_length = len(server.log)
             server.tick(self.servers, self.reaches)

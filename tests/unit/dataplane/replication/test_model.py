@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from valkeyctl.dataplane.info import ListedReplica
+from valkeyctl.dataplane.info import ListedReplica, StillLoading
 from valkeyctl.dataplane.model import Address, Endpoint, Member
-from valkeyctl.dataplane.replication import parse
-from valkeyctl.dataplane.replication.model import History, SwitchoverState
+from valkeyctl.dataplane.replication.model import History, ServerView, SwitchoverState, server_view
 from valkeyctl.dataplane.view import ReplicaLink, Role
 
 HERE = Endpoint(Member(0, 0), "t-s0-0", "t-s0-0.headless.test.svc", "10.0.0.1")
@@ -48,9 +47,9 @@ REPLICA = {
 }
 
 
-def read(fields: dict[str, str], announced: object = None) -> parse.ServerView:
+def read(fields: dict[str, str], announced: object = None) -> ServerView:
     text = "# Server\r\n" + "\r\n".join(f"{name}:{value}" for name, value in fields.items())
-    return parse.server_view(HERE, text.encode(), announced or [b"replica-announce-ip", b"t-s0-0.headless.test.svc"])
+    return server_view(HERE, text.encode(), announced or [b"replica-announce-ip", b"t-s0-0.headless.test.svc"])
 
 
 def test_a_primary() -> None:
@@ -120,7 +119,7 @@ def test_a_server_in_cluster_mode_is_told_apart() -> None:
 
 @pytest.mark.parametrize("field", ["loading", "async_loading"])
 def test_a_loading_server_is_not_judged(field: str) -> None:
-    with pytest.raises(parse.StillLoading):
+    with pytest.raises(StillLoading):
         read({**PRIMARY, field: "1"})
 
 
