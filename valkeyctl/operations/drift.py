@@ -10,18 +10,16 @@ from dataclasses import dataclass, replace
 from valkeyctl.dataplane.client import Credentials, Dialer
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.info import line_of, numbers_of
 from valkeyctl.dataplane.model import MAX_REPLICAS, Endpoint, Member, Spec
 from valkeyctl.dataplane.pool import PATIENT_TIMEOUT_S, fan_out
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.observe import observe as observe_group
 from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.dataplane.view import Condition, Phase, Status, View
-from valkeyctl.kube.client import Api, Object
+from valkeyctl.kube.client import Api
 from valkeyctl.kube.desired_state import Members, read_desired_state
 from valkeyctl.kube.discovery import Directory, running_pods, shard_of
-from valkeyctl.kube.errors import DesiredStateError, SecretMissing
-from valkeyctl.kube.labels import secret_name
+from valkeyctl.kube.errors import DesiredStateError
 from valkeyctl.kube.pod_diagnosis import paused_condition
 from valkeyctl.kube.portforward import dialer_for
 from valkeyctl.kube.replication import (
@@ -30,14 +28,13 @@ from valkeyctl.kube.replication import (
     former_side_of,
     look_at,
 )
-from valkeyctl.kube.secrets import copying, password_in_use, read_credentials, signs_in_by
+from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.status import InstanceStatus, read_status, recorded_primary
-from valkeyctl.operations.preflight.immutable import ChangeRefused
 from valkeyctl.operations.props import Place, place_outputs
-from valkeyctl.operations.rollout_plan import Versioned, downgrades
+from valkeyctl.operations.rollout_plan import Versioned
 from valkeyctl.operations.session import api_of
 from valkeyctl.operations.switchover import FailoverMode, authority_of
-from valkeyctl.operations.teardown import recorded_watch
+from valkeyctl.operations.teardown import recorded_sentinels
 from valkeyctl.operations.topology.base import REPLY_TIMEOUT_S, DriftQuery, Observation, Topology, health_outputs
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -240,98 +237,6 @@ def standing(place: Place, *, port: int, credentials: SecretReference, patience_
             formed=bool(status and status.formed),
             empty=bool(status and status.empty),
         ),
-        side=former_side_of(recorded_watch(status, place), members, api, place.transport, resolved),
+        side=former_side_of(recorded_sentinels(status, place), members, api, place.transport, resolved),
         by_lease=bool(recorded_spec and recorded_spec.automatic_failover_s),
     )
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Refusals that depend on the running servers.
-
-
-def refuse_downgrade(
-    place: Place,
-    *,
-    version: str,
-    was: str,
-    port: int,
-    credentials: SecretReference,
-    persistent: bool,
-    shards: int | None,
-) -> None:
-    """Raise ChangeRefused if `version` is an older minor version than the one that holds the data.
-
-    If the status or `was` indicates a newer version, the servers are queried, because an upgrade that has reached only
-    replicas may still be reversible (see `downgrades`). If no server is reachable, the status decides.
-
-    Args:
-        was: The target version of the previous update, which may have been killed after upgrading some servers.
-        shards: The desired shard count, or None for a replication group.
-    """
-    desired = numbers_of(version)
-    status = read_status(api_of(place), place.namespace, place.instance)
-    if desired is None or status is None or not status.formed or status.destroying:
-        return
-    known = [v for v in status.server_version.split(", ") if (numbers_of(v) or desired) > desired]
-    if not known and (numbers_of(was) or desired) <= desired:
-        return
-    servers: Collection[Versioned] = ()
-    with suppress(ValkeyctlError):
-        cluster = present(place, port=port, credentials=credentials)
-        servers = cluster.servers(shards) if cluster else ()
-    if servers:
-        newer = downgrades(persistent, servers, desired)
-        if not newer:
-            return
-        known = sorted({node.version for node in newer})
-    if not known:
-        return
-    raise ChangeRefused(
-        f"cannot downgrade from Valkey {', '.join(known)} to {version}",
-        where="version",
-        cause="an older minor version cannot read the data of a newer one",
-        remedy=f'Set `version: "{line_of(known[-1])}"`, or create a new instance and copy the data.',
-    )
-
-
-def refuse_other_password(
-    place: Place, credentials: SecretReference, status: InstanceStatus | None, servers: Sequence[Object]
-) -> None:
-    """Refuse to switch a running instance to a Secret that holds a different password, or none.
-
-    Rotation within one Secret is safe: servers reload the mounted password and accept the old one as well for a while.
-    A different Secret causes a rollout, in which old and new Pods could not authenticate to each other.
-
-    The current Secret is taken from `servers`, the running Pods. The status is not reliable for this, because an update
-    that failed on this very change may have written the new spec there. Raises ChangeRefused or KubeError.
-    """
-    if credentials is None or status is None or not status.formed or status.destroying:
-        return
-    api = api_of(place)
-    old = password_in_use(servers)
-    # Certificates are checked separately.
-    credentials = {"user": None, **credentials, "tls": None}
-    if old is None or {**old, "tls": None} == credentials:
-        return
-    try:
-        desired = read_credentials(api, place.namespace, credentials, instance=place.instance)
-    except SecretMissing as error:
-        matching_pods = [pod for pod in servers if signs_in_by(pod, old["secretName"])]
-        name, key = str(credentials["secretName"]), str(credentials.get("key") or "password")
-        owner = place.owner if name == secret_name(place.instance) else ""
-        raise ChangeRefused(
-            f"cannot switch from Secret '{old['secretName']}', whose password the running servers use",
-            where="auth.passwordSecret",
-            cause=error.problem,
-            remedy="Revert `auth`, or copy the current password first:\n"
-            + copying(place.namespace, matching_pods, name, key, owner=owner),
-        ) from error
-    with suppress(SecretMissing):  # Without the old Secret, the passwords cannot be compared.
-        if read_credentials(api, place.namespace, {**old, "tls": None}).password != desired.password:
-            raise ChangeRefused(
-                f"cannot switch to Secret '{credentials['secretName']}'",
-                where="auth.passwordSecret",
-                cause="its password differs from the one that the running servers use",
-                remedy=f"Revert `auth`. Or copy the current password from Secret '{old['secretName']}' into the new "
-                "Secret, run `pulumi up`, and then change the password there.",
-            )

@@ -109,7 +109,7 @@ def api_of(place: Place, *, patience_s: float = 0.0) -> Api:
 def hold_for_up(api: Api, place: Place, engine: Engine, tell: Callable[[str], None]) -> AbstractContextManager[Lease]:
     """Return a context manager that holds the instance's Lease on behalf of `pulumi up`.
 
-    `tell` receives progress lines while another holder has the Lease. Entering the context raises LeaseHeld if the
+    The callback shows progress while another holder has the Lease. Entering the context raises LeaseHeld if the
     Lease cannot be acquired, and Interrupted if the Pulumi CLI exits.
     """
     return hold(

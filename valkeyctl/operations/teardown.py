@@ -82,21 +82,21 @@ class SentinelRemoveFailed(ValkeyctlError):  # noqa: N818 - named after the even
     """`SENTINEL REMOVE` did not reach a Sentinel, which could therefore still fail the replication group over."""
 
 
-def recorded_watch(status: InstanceStatus | None, place: Place) -> SentinelConfig | None:
+def recorded_sentinels(status: InstanceStatus | None, place: Place) -> SentinelConfig | None:
     """Return the Sentinels that monitor the instance according to its status. Raises StatusNotBelieved."""
     spec = status.declared if status else None
     return watch_in_status(spec.watch if spec else None, place.namespace, place.instance)
 
 
-def leave_shared_sentinels(watch: SentinelConfig | None, desired: Declaration, api: Api) -> None:
+def leave_shared_sentinels(config: SentinelConfig | None, desired: Declaration, api: Api) -> None:
     """Remove a paused or deleted group from its Sentinels, unless they are its own and stop with it. Idempotent.
 
     Raises SentinelRemoveFailed or KubeError.
     """
-    if watch is not None and not watch.own:
+    if config is not None and not config.own:
         place = desired.place
         credentials = read_credentials(api, place.namespace, desired.credentials, instance=place.instance)
-        _remove_from_sentinels(watch, desired, api, credentials)
+        _remove_from_sentinels(config, desired, api, credentials)
 
 
 def leave_previous_sentinels(
@@ -109,21 +109,23 @@ def leave_previous_sentinels(
     healthy primary that accepts its credentials later than the replicas do. Raises StatusNotBelieved,
     SentinelRemoveFailed or KubeError.
     """
-    recorded, new = recorded_watch(previous, desired.place), desired.watch
-    former = [watch for watch in (desired.former_watch, recorded) if watch is not None and not watch.is_same_set(new)]
+    recorded, new = recorded_sentinels(previous, desired.place), desired.watch
+    former = [
+        config for config in (desired.former_watch, recorded) if config is not None and not config.is_same_set(new)
+    ]
     if len(former) > 1 and former[0].is_same_set(former[1]):
         former.pop()
     steps: list[CompletedStep] = []
     # Clear the new set first. If that fails, the previous set still monitors the group.
     if previous is not None and previous.declared is not None and new is not None and not new.is_same_set(recorded):
         steps += _remove_from_sentinels(new, desired, api, credentials, require_all=True)
-    for watch in former:
-        steps += _remove_from_sentinels(watch, desired, api, credentials)
+    for config in former:
+        steps += _remove_from_sentinels(config, desired, api, credentials)
     return steps
 
 
 def _remove_from_sentinels(
-    watch: SentinelConfig, desired: Declaration, api: Api, credentials: Credentials, *, require_all: bool = False
+    config: SentinelConfig, desired: Declaration, api: Api, credentials: Credentials, *, require_all: bool = False
 ) -> list[CompletedStep]:
     """Send `SENTINEL REMOVE` to each Sentinel of the set, and return a step if any monitored the group. Idempotent.
 
@@ -132,12 +134,12 @@ def _remove_from_sentinels(
         require_all: Whether every desired Sentinel must run and succeed. Otherwise only the running Sentinels of a
             shared set must, because the instance's own Sentinels are deleted anyway.
     """
-    sentinels = former_side_of(watch, desired.group, api, desired.place.transport, credentials)
+    sentinels = former_side_of(config, desired.group, api, desired.place.transport, credentials)
     if sentinels is None:
         return []
 
     def remove(session: Session) -> bool:
-        reply = session.ask([("SENTINEL", "REMOVE", watch.name)])[0]
+        reply = session.ask([("SENTINEL", "REMOVE", config.name)])[0]
         if isinstance(reply, ErrorReply) and _UNKNOWN_NAME_ERROR in reply.problem:
             return False
         if isinstance(reply, ValkeyctlError):
@@ -149,16 +151,16 @@ def _remove_from_sentinels(
     failed = {member: outcome.problem for member, outcome in outcomes.items() if isinstance(outcome, ValkeyctlError)}
     if require_all:
         failed |= {member: "its Pod is not running" for member in sentinels.spec.declared if member not in outcomes}
-    if failed and (require_all or not watch.own):
+    if failed and (require_all or not config.own):
         member, cause = min(failed.items())
         raise SentinelRemoveFailed(
-            f"SENTINEL REMOVE {watch.name} failed on {member}",
+            f"SENTINEL REMOVE {config.name} failed on {member}",
             where=desired.place.instance,
             cause=cause,
             remedy="Make sure that all Sentinels are running and reachable, then run Pulumi again.",
         )
     removed = ", ".join(str(member) for member in sorted(outcomes) if outcomes[member] is True)
-    return [CompletedStep(f"{removed}: stop monitoring {watch.name} (SENTINEL REMOVE)")] if removed else []
+    return [CompletedStep(f"{removed}: stop monitoring {config.name} (SENTINEL REMOVE)")] if removed else []
 
 
 # ----------------------------------------------------------------------------------------------------------------------

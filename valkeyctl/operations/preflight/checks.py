@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.info import line_of, numbers_of
 from valkeyctl.kube.client import Api, Object, path_of, terminating
 from valkeyctl.kube.desired_state import SentinelConfig, declared_architecture
 from valkeyctl.kube.discovery import Directory, SentinelDirectory, shard_of
-from valkeyctl.kube.errors import ApiError, KubeError
+from valkeyctl.kube.errors import ApiError, KubeError, SecretMissing
 from valkeyctl.kube.labels import (
     CLUSTER,
     COMPONENT_LABEL,
@@ -21,14 +24,15 @@ from valkeyctl.kube.labels import (
     primary_lease_name,
     primary_service_name,
     replicas_service_name,
+    secret_name,
     sentinel_set_name,
     status_name,
 )
 from valkeyctl.kube.ownership import Wanted, find, owner_of, refuse_foreign
 from valkeyctl.kube.pods import Orphan, delete_now, find_orphans
-from valkeyctl.kube.secrets import running_servers, runs
-from valkeyctl.kube.status import parse_status, read_status
-from valkeyctl.operations.drift import refuse_downgrade, refuse_other_password
+from valkeyctl.kube.secrets import copying, password_in_use, read_credentials, running_servers, runs, signs_in_by
+from valkeyctl.kube.status import InstanceStatus, parse_status, read_status
+from valkeyctl.operations.drift import SecretReference, present
 from valkeyctl.operations.preflight.immutable import (
     ChangeRefused,
     owners,
@@ -46,6 +50,7 @@ from valkeyctl.operations.preflight.storage import (
 from valkeyctl.operations.preflight.tls import PodGroup, check_certificates, refuse_incompatible_tls
 from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import Place, Props, is_unknown, place_of, watch_of
+from valkeyctl.operations.rollout_plan import Versioned, downgrades
 from valkeyctl.operations.session import api_of
 from valkeyctl.operations.teardown import REMEMBERED_ANNOTATION, recall
 
@@ -242,7 +247,7 @@ def refuse_unsafe_changes(olds: Props, news: Props, running: Sequence[Object]) -
     api = api_of(place)
     status = read_status(api, place.namespace, place.instance)
     refuse_unsafe(olds, news, status, runs=bool(running))
-    refuse_other_password(place, news.get("credentials"), status, running)
+    _refuse_password_change(place, news.get("credentials"), status, running)
     shards = shards_of(news)
     last_status = status or parse_status({"metadata": {}, "data": recall(api, place.namespace, claims_of(news))})
     refuse_without_last_primaries(place, int(news.get("replicas") or 0), last_status.primaries)
@@ -275,11 +280,11 @@ def check_tls_change(props: Props, running: Sequence[Object]) -> None:
 
 def check_version_change(olds: Props, props: Props) -> None:
     """Reject a downgrade to a minor version that may be unable to read the existing data."""
-    refuse_downgrade(
+    _refuse_downgrade(
         place_of(props),
         shards=shards_of(props),
         version=str(props.get("version") or ""),
-        was=str(olds.get("version") or ""),
+        previous_version=str(olds.get("version") or ""),
         port=int(props.get("port") or 6379),
         credentials=props.get("credentials"),
         persistent=props.get("storage") is not None,
@@ -393,3 +398,95 @@ def _incompatibility_reason(before: str) -> str:
 def _owner(obj: Object | None) -> str:
     metadata = (obj or {}).get("metadata") or {}
     return str((metadata.get("annotations") or {}).get(OWNER_ANNOTATION) or "")
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Refusals that depend on the running servers.
+
+
+def _refuse_downgrade(
+    place: Place,
+    *,
+    version: str,
+    previous_version: str,
+    port: int,
+    credentials: SecretReference,
+    persistent: bool,
+    shards: int | None,
+) -> None:
+    """Raise ChangeRefused if `version` is an older minor version than the one that holds the data.
+
+    If the status or `previous_version` indicates a newer version, the servers are queried, because an upgrade that
+    has reached only replicas may still be reversible (see `downgrades`). If no server is reachable, the status decides.
+
+    Args:
+        previous_version: The target of the previous update, which may have been killed after upgrading some servers.
+        shards: The desired shard count, or None for a replication group.
+    """
+    desired = numbers_of(version)
+    status = read_status(api_of(place), place.namespace, place.instance)
+    if desired is None or status is None or not status.formed or status.destroying:
+        return
+    known = [v for v in status.server_version.split(", ") if (numbers_of(v) or desired) > desired]
+    if not known and (numbers_of(previous_version) or desired) <= desired:
+        return
+    servers: Collection[Versioned] = ()
+    with suppress(ValkeyctlError):
+        cluster = present(place, port=port, credentials=credentials)
+        servers = cluster.servers(shards) if cluster else ()
+    if servers:
+        newer = downgrades(persistent, servers, desired)
+        if not newer:
+            return
+        known = sorted({node.version for node in newer})
+    if not known:
+        return
+    raise ChangeRefused(
+        f"cannot downgrade from Valkey {', '.join(known)} to {version}",
+        where="version",
+        cause="an older minor version cannot read the data of a newer one",
+        remedy=f'Set `version: "{line_of(known[-1])}"`, or create a new instance and copy the data.',
+    )
+
+
+def _refuse_password_change(
+    place: Place, credentials: SecretReference, status: InstanceStatus | None, servers: Sequence[Object]
+) -> None:
+    """Refuse to switch a running instance to a Secret that holds a different password, or none.
+
+    Rotation within one Secret is safe: servers reload the mounted password and accept the old one as well for a while.
+    A different Secret causes a rollout, in which old and new Pods could not authenticate to each other.
+
+    The current Secret is taken from `servers`, the running Pods. The status is not reliable for this, because an update
+    that failed on this very change may have written the new spec there. Raises ChangeRefused or KubeError.
+    """
+    if credentials is None or status is None or not status.formed or status.destroying:
+        return
+    api = api_of(place)
+    old = password_in_use(servers)
+    # Certificates are checked separately.
+    credentials = {"user": None, **credentials, "tls": None}
+    if old is None or {**old, "tls": None} == credentials:
+        return
+    try:
+        desired = read_credentials(api, place.namespace, credentials, instance=place.instance)
+    except SecretMissing as error:
+        matching_pods = [pod for pod in servers if signs_in_by(pod, old["secretName"])]
+        name, key = str(credentials["secretName"]), str(credentials.get("key") or "password")
+        owner = place.owner if name == secret_name(place.instance) else ""
+        raise ChangeRefused(
+            f"cannot switch from Secret '{old['secretName']}', whose password the running servers use",
+            where="auth.passwordSecret",
+            cause=error.problem,
+            remedy="Revert `auth`, or copy the current password first:\n"
+            + copying(place.namespace, matching_pods, name, key, owner=owner),
+        ) from error
+    with suppress(SecretMissing):  # Without the old Secret, the passwords cannot be compared.
+        if read_credentials(api, place.namespace, {**old, "tls": None}).password != desired.password:
+            raise ChangeRefused(
+                f"cannot switch to Secret '{credentials['secretName']}'",
+                where="auth.passwordSecret",
+                cause="its password differs from the one that the running servers use",
+                remedy=f"Revert `auth`. Or copy the current password from Secret '{old['secretName']}' into the new "
+                "Secret, run `pulumi up`, and then change the password there.",
+            )

@@ -52,7 +52,12 @@ from valkeyctl.operations.switchover import (
     free_lease,
     informed_of,
 )
-from valkeyctl.operations.teardown import last_primary, leave_previous_sentinels, leave_shared_sentinels, recorded_watch
+from valkeyctl.operations.teardown import (
+    last_primary,
+    leave_previous_sentinels,
+    leave_shared_sentinels,
+    recorded_sentinels,
+)
 from valkeyctl.operations.topology.base import (
     DriftQuery,
     Observation,
@@ -165,7 +170,7 @@ class ReplicationTopology:
         """
         place = self.desired.place
         try:
-            leave_shared_sentinels(recorded_watch(status, place), self.desired, api)
+            leave_shared_sentinels(recorded_sentinels(status, place), self.desired, api)
         except ValkeyctlError as error:
             engine.warn(f"the Sentinels still monitor {place.instance}, which is paused: {error}")
         if primary := last_primary(api, place.namespace, place.instance):
