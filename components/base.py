@@ -88,14 +88,14 @@ class ValkeyInstance(pulumi.ComponentResource):
     def __init__(self, architecture: str, name: str, args: Args, opts: ResourceOptions | None, *, shards: int) -> None:
         """Register the component. Raises pulumi.RunError if `name` or the name of the password Secret is invalid."""
         if problem := instance_name_problem(name):
-            raise pulumi.RunError(f"{name!r} can't name a Valkey instance: {problem}")
+            raise pulumi.RunError(f"invalid Valkey instance name {name!r}: {problem}")
         for violation in secret_problem(name, args):
             raise pulumi.RunError(f"instance {name}: {violation.reason}")
         super().__init__(component_type(architecture), name, {}, opts)
         if warning := unbounded(name, args):
             pulumi.log.warn(warning, self)
         self._instance = name
-        self._settings = args
+        self._spec = args
         self._shards = shards
         self._names = Names(name)
         self._owner = owner_of(name)
@@ -106,15 +106,15 @@ class ValkeyInstance(pulumi.ComponentResource):
         self._files = config_data(args)
         self._password = args.auth.password_secret or SecretKey(name=self._names.secret, key=PASSWORD_KEY)
 
-    def _tell(self, brought_about: SlotAssignment | PrimaryAssignment) -> None:
+    def _set_outputs(self, assignment: SlotAssignment | PrimaryAssignment) -> None:
         """Set the outputs that all topologies share, from the spec and the resource that reconciles the servers."""
-        self.namespace = pulumi.Output.from_input(self._settings.namespace)
-        self.phase = brought_about.phase
-        self.conditions = brought_about.conditions
-        self.endpoints = brought_about.endpoints
+        self.namespace = pulumi.Output.from_input(self._spec.namespace)
+        self.phase = assignment.phase
+        self.conditions = assignment.conditions
+        self.endpoints = assignment.endpoints
         self.secret_name = pulumi.Output.from_input(self._password.name)
         self.secret_key = pulumi.Output.from_input(self._password.key)
-        self.server_version = brought_about.server_version
+        self.server_version = assignment.server_version
 
     @property
     def summary(self) -> Mapping[str, pulumi.Output[Any]]:
@@ -131,18 +131,16 @@ class ValkeyInstance(pulumi.ComponentResource):
 
     @property
     def _credentials(self) -> dict[str, pulumi.Input[str] | None]:
-        return tls.known(
-            {"user": None, "secretName": self._password.name, "key": self._password.key}, self._settings.tls
-        )
+        return tls.known({"user": None, "secretName": self._password.name, "key": self._password.key}, self._spec.tls)
 
-    _below = below
+    _child_options = below
 
-    def _prepare(self, opts: ResourceOptions | None, **more: Any) -> Preflight:
-        """Create the `Preflight` resource, with `more` as its topology-specific inputs.
+    def _create_preflight(self, opts: ResourceOptions | None, **inputs: Any) -> Preflight:
+        """Create the `Preflight` resource, with `inputs` as its topology-specific inputs.
 
         All other children depend on it, so it carries the component's `depends_on`, such as the namespace.
         """
-        args = self._settings
+        args = self._spec
         return Preflight(
             self._instance,
             connection=self._access.connection,
@@ -164,15 +162,15 @@ class ValkeyInstance(pulumi.ComponentResource):
             allow_data_loss=args.allow_data_loss,
             port=CLIENT_PORT,
             credentials=self._credentials,
-            tls=tls.to_check(args.tls, self._certified()),
+            tls=tls.to_check(args.tls, self._certificate_names()),
             paused=args.paused,
-            **more,
+            **inputs,
             opts=ResourceOptions(parent=self, depends_on=opts.depends_on if opts else None),
         )
 
     def _desired_state(self) -> dict[str, Any]:
         """Return the inputs that `SlotAssignment` and `PrimaryAssignment` share. Each is a field of `Declaration`."""
-        args = self._settings
+        args = self._spec
         return {
             "owner": self._owner,
             "namespace": args.namespace,
@@ -190,16 +188,16 @@ class ValkeyInstance(pulumi.ComponentResource):
             "paused": args.paused,
         }
 
-    def _certified(self) -> tls.Certified:
+    def _certificate_names(self) -> tls.Certified:
         """Return the DNS names that the TLS certificate must cover (Pods) and should cover (Services)."""
         names = self._names
-        shards, ordinals = range(self._shards), range(self._settings.replicas + 1)
+        shards, ordinals = range(self._shards), range(self._spec.replicas + 1)
         pods = [f"{names.workload(shard)}-{ordinal}.{names.headless}" for shard in shards for ordinal in ordinals]
         return tls.Certified(pods, [names.service])
 
     def _objects(self) -> list[tuple[str, str, str]]:
         """Return the API version, kind and name of each Kubernetes object that the child resources create."""
-        names, args = self._names, self._settings
+        names, args = self._names, self._spec
         objects = [
             ("v1", "ConfigMap", names.config_map),
             ("v1", "Service", names.headless),
@@ -219,16 +217,16 @@ class ValkeyInstance(pulumi.ComponentResource):
                 objects += [("v1", "PersistentVolumeClaim", claim) for claim in self._claim_names(shard)]
         return objects
 
-    def _surroundings(self, prepare: Preflight) -> list[pulumi.Resource]:
+    def _create_prerequisites(self, preflight: Preflight) -> list[pulumi.Resource]:
         """Create the resources that must exist before the first Pod."""
         names, metadata = self._names, self._identity.metadata
-        opts = self._below(prepare, provider=self._access.objects)
+        opts = self._child_options(preflight, provider=self._access.objects)
         resources: list[pulumi.Resource] = [
             kubernetes.core.v1.ConfigMap(
                 names.config_map,
                 metadata=metadata(names.config_map),
                 data=self._files,
-                opts=self._below(prepare, provider=self._access.files),
+                opts=self._child_options(preflight, provider=self._access.files),
             ),
             kubernetes.core.v1.Service(
                 names.headless,
@@ -251,32 +249,35 @@ class ValkeyInstance(pulumi.ComponentResource):
                 spec=policy_spec(self._instance),
                 opts=opts,
             ),
-            *self._agent_resources(prepare),
+            *self._create_agent_resources(preflight),
         ]
-        if self._settings.auth.password_secret is None:
-            resources.append(self._generated_password(names.secret, PASSWORD_KEY, prepare))
+        if self._spec.auth.password_secret is None:
+            resources.append(self._create_password(names.secret, PASSWORD_KEY, preflight))
         return resources
 
-    def _generated_password(self, secret: str, key: str, *after: pulumi.Resource) -> Password:
+    def _create_password(self, secret: str, key: str, *after: pulumi.Resource) -> Password:
         return Password(
             secret,
             connection=self._access.connection,
-            namespace=self._settings.namespace,
+            namespace=self._spec.namespace,
             secret_name=secret,
             key=key,
             owner=self._owner,
             labels=self._identity.labels(),
-            opts=self._below(*after),
+            opts=self._child_options(*after),
         )
 
-    def _allowed(self) -> Sequence[Rule]:
+    def _rbac_rules(self) -> Sequence[Rule]:
         """Return the RBAC rules of the agent."""
         raise NotImplementedError
 
-    def _agent_resources(self, prepare: Preflight) -> list[pulumi.Resource]:
+    def _create_agent_resources(self, preflight: Preflight) -> list[pulumi.Resource]:
         """Create the ConfigMap with the agent bundle, and the agent's ServiceAccount, Role and RoleBinding."""
-        names, args = self._names, self._settings
-        metadata, opts = self._identity.metadata(names.agent), self._below(prepare, provider=self._access.objects)
+        names, args = self._names, self._spec
+        metadata, opts = (
+            self._identity.metadata(names.agent),
+            self._child_options(preflight, provider=self._access.objects),
+        )
         return [
             AgentCode(
                 names.agent,
@@ -286,13 +287,13 @@ class ValkeyInstance(pulumi.ComponentResource):
                 digest=agent_bundle().digest,
                 owner=self._owner,
                 labels=self._identity.labels(),
-                opts=self._below(prepare),
+                opts=self._child_options(preflight),
             ),
             kubernetes.core.v1.ServiceAccount(
                 names.agent, metadata=metadata, automount_service_account_token=False, opts=opts
             ),
             kubernetes.rbac.v1.Role(
-                names.agent, metadata=metadata, rules=rbac.policy_rules(self._allowed()), opts=opts
+                names.agent, metadata=metadata, rules=rbac.policy_rules(self._rbac_rules()), opts=opts
             ),
             kubernetes.rbac.v1.RoleBinding(
                 names.agent,
@@ -303,11 +304,11 @@ class ValkeyInstance(pulumi.ComponentResource):
             ),
         ]
 
-    def _workload(
-        self, shard: int, prepare: Preflight, before: Sequence[pulumi.Resource]
+    def _create_statefulset(
+        self, shard: int, preflight: Preflight, before: Sequence[pulumi.Resource]
     ) -> kubernetes.apps.v1.StatefulSet:
         """Create the PVCs of a shard, and its StatefulSet, which depends on them and on `before`."""
-        args, name = self._settings, self._names.workload(shard)
+        args, name = self._spec, self._names.workload(shard)
         pod = replace(self._pod(shard), revision=self._revision())
         return kubernetes.apps.v1.StatefulSet(
             name,
@@ -315,9 +316,9 @@ class ValkeyInstance(pulumi.ComponentResource):
             spec=statefulset.statefulset_spec(
                 pod, replicas=args.replicas, persistence=args.persistence, paused=args.paused
             ),
-            opts=self._below(
+            opts=self._child_options(
                 *before,
-                *self._claims(shard, prepare),
+                *self._create_claims(shard, preflight),
                 provider=self._access.objects,
                 ignore_changes=statefulset.IGNORED_CHANGES,
             ),
@@ -325,7 +326,7 @@ class ValkeyInstance(pulumi.ComponentResource):
 
     def _pod(self, shard: int) -> ServerPod:
         """Return the inputs of a shard's Pod template."""
-        args = self._settings
+        args = self._spec
         return ServerPod(
             names=self._names,
             identity=self._identity,
@@ -354,25 +355,25 @@ class ValkeyInstance(pulumi.ComponentResource):
 
     def _environment(self) -> Mapping[str, str]:
         """Return the additional environment variables of the server and agent containers."""
-        return tls.ENVIRONMENT if self._settings.tls else {}
+        return tls.ENVIRONMENT if self._spec.tls else {}
 
     def _volumes(self) -> Sequence[VolumeArgsDict]:
         """Return the additional volumes of the Pods."""
-        return [tls.volume(self._settings.tls)] if self._settings.tls else []
+        return [tls.volume(self._spec.tls)] if self._spec.tls else []
 
     def _mounts(self) -> Sequence[VolumeMountArgsDict]:
         """Return the additional volume mounts of the server container."""
-        return [tls.MOUNT] if self._settings.tls else []
+        return [tls.MOUNT] if self._spec.tls else []
 
     def _agent_mounts(self) -> Sequence[VolumeMountArgsDict]:
         """Return the additional volume mounts of the agent container."""
         return self._mounts()
 
     def _claim_names(self, shard: int) -> list[str]:
-        return [self._names.claim(shard, ordinal) for ordinal in range(self._settings.replicas + 1)]
+        return [self._names.claim(shard, ordinal) for ordinal in range(self._spec.replicas + 1)]
 
-    def _claims(self, shard: int, prepare: Preflight) -> list[pulumi.Resource]:
-        persistence = self._settings.persistence
+    def _create_claims(self, shard: int, preflight: Preflight) -> list[pulumi.Resource]:
+        persistence = self._spec.persistence
         if persistence is None:
             return []
         return [
@@ -380,7 +381,7 @@ class ValkeyInstance(pulumi.ComponentResource):
                 name,
                 self._identity.metadata(name, shard=shard, annotations=statefulset.own_annotations(persistence)),
                 persistence,
-                self._below(prepare, provider=self._access.objects),
+                self._child_options(preflight, provider=self._access.objects),
             )
             for name in self._claim_names(shard)
         ]

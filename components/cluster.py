@@ -52,12 +52,12 @@ class ValkeyCluster(ValkeyInstance):
         """
         self._args = args or ClusterArgs()
         super().__init__(CLUSTER, name, self._args, opts, shards=self._args.shards)
-        prepare = self._prepare(opts, shards=self._args.shards, slots=self._slots())
-        prerequisites = self._surroundings(prepare)
-        shards = [self._shard(shard, prepare, prerequisites) for shard in range(self._args.shards)]
-        assignment = self._slot_assignment(prepare, [resource for shard in shards for resource in shard])
+        preflight = self._create_preflight(opts, shards=self._args.shards, slots=self._slots())
+        prerequisites = self._create_prerequisites(preflight)
+        shards = [self._create_shard(shard, preflight, prerequisites) for shard in range(self._args.shards)]
+        assignment = self._create_slot_assignment(preflight, [resource for shard in shards for resource in shard])
 
-        self._tell(assignment)
+        self._set_outputs(assignment)
         self.layout = assignment.layout
         self.primaries = assignment.primaries
         self.register_outputs(self.summary)
@@ -67,7 +67,7 @@ class ValkeyCluster(ValkeyInstance):
         """All outputs, keyed by their stack export names. They include the password's Secret, never the password."""
         return {**super().summary, "layout": self.layout, "primaries": self.primaries}
 
-    def _allowed(self) -> Sequence[Rule]:
+    def _rbac_rules(self) -> Sequence[Rule]:
         return agent_rules(
             self._instance,
             shards=self._args.shards,
@@ -76,9 +76,11 @@ class ValkeyCluster(ValkeyInstance):
             secret=self._password.name,
         )
 
-    def _shard(self, shard: int, prepare: Preflight, before: Sequence[pulumi.Resource]) -> list[pulumi.Resource]:
+    def _create_shard(
+        self, shard: int, preflight: Preflight, before: Sequence[pulumi.Resource]
+    ) -> list[pulumi.Resource]:
         """Create the StatefulSet of a shard, and the guard that blocks its deletion while the shard holds data."""
-        workload = self._workload(shard, prepare, before)
+        workload = self._create_statefulset(shard, preflight, before)
         guard = ShardGuard(
             self._names.workload(shard),
             connection=self._access.connection,
@@ -86,7 +88,7 @@ class ValkeyCluster(ValkeyInstance):
             instance=self._instance,
             shard=shard,
             credentials=self._credentials,
-            opts=self._below(workload),
+            opts=self._child_options(workload),
         )
         return [workload, guard]
 
@@ -94,7 +96,7 @@ class ValkeyCluster(ValkeyInstance):
         """Return the explicit slot layout, or None if the spec has none."""
         return {str(shard): slots for shard, slots in sorted(self._args.slots.items())} if self._args.slots else None
 
-    def _slot_assignment(self, prepare: Preflight, shards: Sequence[pulumi.Resource]) -> SlotAssignment:
+    def _create_slot_assignment(self, preflight: Preflight, shards: Sequence[pulumi.Resource]) -> SlotAssignment:
         args = self._args
         return SlotAssignment(
             self._instance,
@@ -109,5 +111,5 @@ class ValkeyCluster(ValkeyInstance):
             spread_primaries=args.spread_primaries,
             prefer_ordinal_zero=args.spread_primaries and args.prefer_ordinal_zero,
             parallel_shards=args.rollout.max_parallel_shards,
-            opts=self._below(prepare, *shards),
+            opts=self._child_options(preflight, *shards),
         )

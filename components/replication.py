@@ -26,7 +26,7 @@ from .manifests.sentinel import SECRETS_DIR, sentinel_id
 from .manifests.statefulset import storage_of
 from .manifests.tls import Certified
 from .names import SentinelNames, sentinel_name_problem
-from .sentinel import OfInstance, ValkeySentinel, certified, operator_of, sentinel_objects
+from .sentinel import InstanceContext, ValkeySentinel, certified, operator_of, sentinel_objects
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import VolumeArgsDict, VolumeMountArgsDict
@@ -65,16 +65,18 @@ class ValkeyDataset(ValkeyInstance):
         self._args = args
         self._architecture = architecture
         super().__init__(architecture, name, args, _with_type_alias(opts, architecture), shards=1)
-        prepare = self._prepare(
+        preflight = self._create_preflight(
             opts, architecture=architecture, sentinels=self._sentinel(), sentinel_storage=self._sentinel_storage()
         )
-        prerequisites = [*self._surroundings(prepare), *self._role_services(prepare)]
-        self.watchers = sentinels = self._create_sentinels(prepare)
+        prerequisites = [*self._create_prerequisites(preflight), *self._create_role_services(preflight)]
+        self.watchers = sentinels = self._create_sentinels(preflight)
         # The StatefulSets do not wait for each other's Pods. The dependency makes a pause stop the Sentinels first.
-        workload = self._workload(SHARD, prepare, [*prerequisites, *([sentinels.workload] if sentinels else [])])
-        assignment = self._primary_assignment(prepare, workload, *([sentinels.pods_run] if sentinels else []))
+        workload = self._create_statefulset(
+            SHARD, preflight, [*prerequisites, *([sentinels.workload] if sentinels else [])]
+        )
+        assignment = self._create_primary_assignment(preflight, workload, *([sentinels.pods_run] if sentinels else []))
 
-        self._tell(assignment)
+        self._set_outputs(assignment)
         self.primary = assignment.primary
         self.register_outputs(self.summary)
 
@@ -91,7 +93,7 @@ class ValkeyDataset(ValkeyInstance):
         """Return the storage of the instance's own Sentinels: False if they have no PVCs, None if there are none."""
         return None
 
-    def _create_sentinels(self, prepare: Preflight) -> ValkeySentinel | None:  # noqa: ARG002
+    def _create_sentinels(self, preflight: Preflight) -> ValkeySentinel | None:  # noqa: ARG002
         """Create the instance's own Sentinels, if it has any."""
         return None
 
@@ -99,14 +101,14 @@ class ValkeyDataset(ValkeyInstance):
         """Return the additional environment variables of the server and agent containers."""
         return {**super()._environment(), "VALKEY_ARCHITECTURE": self._architecture}
 
-    def _certified(self) -> Certified:
-        return super()._certified().beside(Certified(services=[self._names.primary, self._names.replicas]))
+    def _certificate_names(self) -> Certified:
+        return super()._certificate_names().beside(Certified(services=[self._names.primary, self._names.replicas]))
 
     def _objects(self) -> list[tuple[str, str, str]]:
         services = [("v1", "Service", name) for name in (self._names.primary, self._names.replicas)]
         return [*super()._objects(), *services]
 
-    def _allowed(self) -> Sequence[Rule]:
+    def _rbac_rules(self) -> Sequence[Rule]:
         return dataset_rules(
             self._instance,
             replicas=self._args.replicas,
@@ -114,19 +116,19 @@ class ValkeyDataset(ValkeyInstance):
             secret=self._password.name,
         )
 
-    def _role_services(self, prepare: Preflight) -> list[pulumi.Resource]:
+    def _create_role_services(self, preflight: Preflight) -> list[pulumi.Resource]:
         """Create the Services of the primary and the replicas. `pulumi up` and the agents write the EndpointSlices."""
         return [
             kubernetes.core.v1.Service(
                 name,
                 metadata=self._identity.metadata(name, annotations=NO_WAIT),
                 spec=role_spec(),
-                opts=self._below(prepare, provider=self._access.objects),
+                opts=self._child_options(preflight, provider=self._access.objects),
             )
             for name in (self._names.primary, self._names.replicas)
         ]
 
-    def _primary_assignment(self, prepare: Preflight, *after: pulumi.Resource) -> PrimaryAssignment:
+    def _create_primary_assignment(self, preflight: Preflight, *after: pulumi.Resource) -> PrimaryAssignment:
         args = self._args
         handover = args.handover
         return PrimaryAssignment(
@@ -138,7 +140,7 @@ class ValkeyDataset(ValkeyInstance):
             handover={"to": str(handover.to), "token": handover.token} if handover else None,
             automatic_failover_s=args.lease_duration_s,
             sentinel=self._sentinel(),
-            opts=self._below(prepare, *after),
+            opts=self._child_options(preflight, *after),
         )
 
 
@@ -190,7 +192,7 @@ _SENTINEL_VOLUME = "sentinel"
 STATE_SIZE = "64Mi"
 #: Minimum size of a set of Sentinels. The Pod template lists only these Sentinels, so that scaling the set replaces no
 #: server Pod. The agents read the full list from the desired state.
-ALWAYS_THERE = 3
+MIN_SENTINELS = 3
 
 
 class ValkeyFailover(ValkeyDataset):
@@ -260,18 +262,18 @@ class ValkeyFailover(ValkeyDataset):
     def _sentinel_storage(self) -> Mapping[str, Any] | bool | None:
         return None if self._failover.sentinel.reference else storage_of(self._sentinel_persistence()) or False
 
-    def _create_sentinels(self, prepare: Preflight) -> ValkeySentinel | None:
+    def _create_sentinels(self, preflight: Preflight) -> ValkeySentinel | None:
         if self._failover.sentinel.reference is not None:
             return None
         return ValkeySentinel(
             self._instance,
             self._sentinel_args(),
             ResourceOptions(parent=self),
-            of=OfInstance(prepare, self._access, self._failover.paused, self._failover.timeout_s),
+            of=InstanceContext(preflight, self._access, self._failover.paused, self._failover.timeout_s),
         )
 
     def _sentinel_args(self) -> SentinelArgs:
-        """Return the arguments of the own Sentinels. Image, persistence and scheduling default to the servers'."""
+        """Return the arguments of the instance's Sentinels. Image, storage and scheduling default to the servers'."""
         args, own = self._failover, self._failover.sentinel
         return SentinelArgs(
             replicas=own.replicas,
@@ -292,7 +294,7 @@ class ValkeyFailover(ValkeyDataset):
         return data.model_copy(update={"size": STATE_SIZE})
 
     def _environment(self) -> Mapping[str, str]:
-        hosts = (self._address(ordinal, "$(POD_NAMESPACE)") for ordinal in range(ALWAYS_THERE))
+        hosts = (self._address(ordinal, "$(POD_NAMESPACE)") for ordinal in range(MIN_SENTINELS))
         return {
             **super()._environment(),
             "VALKEY_SENTINELS": ",".join(hosts),
@@ -315,13 +317,13 @@ class ValkeyFailover(ValkeyDataset):
     def _agent_mounts(self) -> Sequence[VolumeMountArgsDict]:
         return [*super()._agent_mounts(), {"name": _SENTINEL_VOLUME, "mount_path": SECRETS_DIR, "read_only": True}]
 
-    def _certified(self) -> Certified:
+    def _certificate_names(self) -> Certified:
         own = self._failover.sentinel
         # Referenced Sentinels have their own certificate, which their owner checks.
         return (
-            super()._certified()
+            super()._certificate_names()
             if own.reference
-            else super()._certified().beside(certified(self._sentinel_names, own.replicas))
+            else super()._certificate_names().beside(certified(self._sentinel_names, own.replicas))
         )
 
     def _objects(self) -> list[tuple[str, str, str]]:
@@ -332,6 +334,6 @@ class ValkeyFailover(ValkeyDataset):
         return [*super()._objects(), *own]
 
 
-def _from_namespace(namespace: pulumi.Input[str], say: Callable[[str], str]) -> pulumi.Input[str]:
-    """Apply `say` to the namespace. A plain string gives a plain result, so that a preview can show it."""
-    return say(namespace) if isinstance(namespace, str) else pulumi.Output.from_input(namespace).apply(say)
+def _from_namespace(namespace: pulumi.Input[str], function: Callable[[str], str]) -> pulumi.Input[str]:
+    """Apply `function` to the namespace. A plain string gives a plain result, so that a preview can show it."""
+    return function(namespace) if isinstance(namespace, str) else pulumi.Output.from_input(namespace).apply(function)

@@ -27,17 +27,17 @@ from .provider import Access, access_of, below
 
 
 @dataclass(frozen=True)
-class OfInstance:
+class InstanceContext:
     """The context that a `ValkeyFailover` passes to its own Sentinels.
 
     Attributes:
-        prepare: The instance's `Preflight`, which also checks the objects of the Sentinels.
+        preflight: The instance's `Preflight`, which also checks the objects of the Sentinels.
         access: The instance's providers and connection.
         paused: Whether the instance is paused, which also stops its Sentinels.
         timeout_s: Time limit in seconds for one `pulumi up` of the instance.
     """
 
-    prepare: Preflight
+    preflight: Preflight
     access: Access
     paused: bool
     timeout_s: int
@@ -75,7 +75,7 @@ class ValkeySentinel(pulumi.ComponentResource):
         args: SentinelArgs | None = None,
         opts: ResourceOptions | None = None,
         *,
-        of: OfInstance | None = None,
+        of: InstanceContext | None = None,
     ) -> None:
         """Declare the Sentinels.
 
@@ -89,7 +89,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             pulumi.RunError: `name` is invalid, or the Kubernetes provider has an unsupported setting.
         """
         if problem := sentinel_name_problem(name):
-            raise pulumi.RunError(f"{name!r} can't name a set of Sentinels: {problem}")
+            raise pulumi.RunError(f"invalid Sentinel set name {name!r}: {problem}")
         super().__init__(component_type(SENTINEL), name, {}, opts)
         self._name = name
         self._args = args or SentinelArgs()
@@ -97,8 +97,8 @@ class ValkeySentinel(pulumi.ComponentResource):
         self._owner = owner_of(name)
         if (version := version_label(self._args.server_image)) in CRASH_AT_HANDOVER:
             pulumi.log.warn(
-                f"Sentinels of Valkey {version} may crash at SENTINEL FAILOVER ... COORDINATED. `up` and the agents do "
-                "without it there; don't use it by hand, and take a newer release",
+                f"Sentinels of Valkey {version} may crash at SENTINEL FAILOVER ... COORDINATED. `pulumi up` and the "
+                "agents avoid that command on this version. Do not run it manually, and upgrade to a newer release.",
                 self,
             )
         self._timeout_s = of.timeout_s if of else TIMEOUT_S
@@ -115,9 +115,9 @@ class ValkeySentinel(pulumi.ComponentResource):
             paused=of is not None and of.paused,
         )
         self._pods = replace(pods, revision=revision_of(sentinel.pod_template(pods)))
-        prepare = of.prepare if of else self._prepare(opts)
-        self.workload = self._workload(prepare)
-        self.pods_run = self._monitor(self.workload)
+        preflight = of.preflight if of else self._create_preflight(opts)
+        self.workload = self._create_statefulset(preflight)
+        self.pods_run = self._create_monitor(self.workload)
 
         self.namespace = pulumi.Output.from_input(self._args.namespace)
         self.service = pulumi.Output.from_input(self._names.everything)
@@ -137,9 +137,9 @@ class ValkeySentinel(pulumi.ComponentResource):
             "secretKey": self.secret_key,
         }
 
-    _below = below
+    _child_options = below
 
-    def _prepare(self, opts: ResourceOptions | None) -> Preflight:
+    def _create_preflight(self, opts: ResourceOptions | None) -> Preflight:
         """Create the `Preflight` of a standalone set. It carries the component's `depends_on` for all children."""
         args = self._args
         objects = sentinel_objects(self._names, args.replicas, persistent=args.persistence is not None)
@@ -160,16 +160,16 @@ class ValkeySentinel(pulumi.ComponentResource):
             opts=ResourceOptions(parent=self, depends_on=opts.depends_on if opts else None),
         )
 
-    def _workload(self, prepare: Preflight) -> kubernetes.apps.v1.StatefulSet:
+    def _create_statefulset(self, preflight: Preflight) -> kubernetes.apps.v1.StatefulSet:
         """Create the StatefulSet, and the resources that must exist before its first Pod."""
         name, pods = self._names.everything, self._pods
-        child_opts = self._below(prepare, provider=self._access.objects)
+        child_opts = self._child_options(preflight, provider=self._access.objects)
         before: Sequence[pulumi.Resource] = [
             kubernetes.core.v1.ConfigMap(
                 name,
                 metadata=pods.metadata(name),
                 data=self._files,
-                opts=self._below(prepare, provider=self._access.files),
+                opts=self._child_options(preflight, provider=self._access.files),
             ),
             kubernetes.core.v1.Service(
                 name,
@@ -183,17 +183,19 @@ class ValkeySentinel(pulumi.ComponentResource):
             kubernetes.networking.v1.NetworkPolicy(
                 name, metadata=pods.metadata(name), spec=sentinel.policy_spec(pods), opts=child_opts
             ),
-            *self._passwords(prepare),
-            *self._claims(prepare),
+            *self._create_passwords(preflight),
+            *self._create_claims(preflight),
         ]
         return kubernetes.apps.v1.StatefulSet(
             name,
             metadata=pods.metadata(name, NO_WAIT),
             spec=sentinel.workload_spec(pods),
-            opts=self._below(*before, provider=self._access.objects, ignore_changes=statefulset.IGNORED_CHANGES),
+            opts=self._child_options(
+                *before, provider=self._access.objects, ignore_changes=statefulset.IGNORED_CHANGES
+            ),
         )
 
-    def _passwords(self, prepare: Preflight) -> list[pulumi.Resource]:
+    def _create_passwords(self, preflight: Preflight) -> list[pulumi.Resource]:
         """Generate two passwords in one Secret: one for clients, one for `pulumi up`, agents and peer Sentinels."""
         passwords: list[pulumi.Resource] = []
         for key in (CLIENTS_KEY, OPERATOR_KEY):
@@ -206,12 +208,12 @@ class ValkeySentinel(pulumi.ComponentResource):
                 owner=self._owner,
                 labels=dict[str, pulumi.Input[str]](self._pods.labels),
                 # Sequential, because the first password creates the Secret.
-                opts=self._below(prepare, *passwords),
+                opts=self._child_options(preflight, *passwords),
             )
             passwords.append(password)
         return passwords
 
-    def _claims(self, prepare: Preflight) -> list[pulumi.Resource]:
+    def _create_claims(self, preflight: Preflight) -> list[pulumi.Resource]:
         persistence = self._args.persistence
         if persistence is None:
             return []
@@ -220,12 +222,12 @@ class ValkeySentinel(pulumi.ComponentResource):
                 name,
                 self._pods.metadata(name, statefulset.own_annotations(persistence)),
                 persistence,
-                self._below(prepare, provider=self._access.objects),
+                self._child_options(preflight, provider=self._access.objects),
             )
             for name in map(self._names.claim, range(self._args.replicas))
         ]
 
-    def _monitor(self, workload: pulumi.Resource) -> SentinelMonitor:
+    def _create_monitor(self, workload: pulumi.Resource) -> SentinelMonitor:
         return SentinelMonitor(
             self._names.everything,
             connection=self._access.connection,
@@ -238,7 +240,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             workload_revision=self._pods.revision,
             paused=self._pods.paused,
             timeout_s=self._timeout_s,
-            opts=self._below(workload),
+            opts=self._child_options(workload),
         )
 
 

@@ -37,7 +37,7 @@ from valkeyctl.kube.labels import MANAGER
 # ----------------------------------------------------------------------------------------------------------------------
 # Connections to one API server: TLS, proxy, connection pool and fail-fast state.
 
-SILENCE_KEPT_S = 3.0
+FAIL_FAST_S = 3.0
 
 
 class Link:
@@ -51,7 +51,7 @@ class Link:
         self._tls: ssl.SSLContext | None = None
         self._certificate: str | None = None
         self._unreachable_until = float("-inf")
-        self._unreachable_message = ""
+        self._last_error: ApiUnreachable | None = None
 
     def connections(self, credential: Credential) -> urllib3.PoolManager:
         """Return the connection pool. Creates a new one if the client certificate has changed."""
@@ -67,14 +67,15 @@ class Link:
         self.connections(self.credentials.current())
         return self._tls
 
-    def remember_silence(self, text: str) -> None:
-        """Record that the server is unreachable, so that `refuse_if_silent` raises `text` for `SILENCE_KEPT_S`."""
-        self._unreachable_message, self._unreachable_until = text, time.monotonic() + SILENCE_KEPT_S
+    def mark_unreachable(self, error: ApiUnreachable) -> None:
+        """Record that the server is unreachable, so that `fail_fast` repeats `error` for `FAIL_FAST_S` seconds."""
+        self._last_error, self._unreachable_until = error, time.monotonic() + FAIL_FAST_S
 
-    def refuse_if_silent(self) -> None:
-        """Raise ApiUnreachable if the server was unreachable within the last `SILENCE_KEPT_S` seconds."""
-        if time.monotonic() < self._unreachable_until:
-            raise ApiUnreachable(self._unreachable_message)
+    def fail_fast(self) -> None:
+        """Raise ApiUnreachable if the server was unreachable within the last `FAIL_FAST_S` seconds."""
+        error = self._last_error
+        if error is not None and time.monotonic() < self._unreachable_until:
+            raise ApiUnreachable(error.what, cause=error.cause, remedy=error.remedy)
 
 
 def proxy_of(target: Target) -> str | None:
@@ -87,7 +88,7 @@ def proxy_of(target: Target) -> str | None:
     return None if direct else proxies.get(parts.scheme)
 
 
-def _needs_no_proxy(host: str, listed: Iterable[str]) -> bool:
+def _needs_no_proxy(host: str, no_proxy: Iterable[str]) -> bool:
     """Apply the proxy exemptions that Go (and so kubectl) has and Python lacks: loopback and CIDRs in `NO_PROXY`."""
     if host == "localhost":
         return True
@@ -95,11 +96,11 @@ def _needs_no_proxy(host: str, listed: Iterable[str]) -> bool:
         address = ip_address(host)
     except ValueError:
         return False
-    return address.is_loopback or any(address in network for network in _networks(listed))
+    return address.is_loopback or any(address in network for network in _networks(no_proxy))
 
 
-def _networks(listed: Iterable[str]) -> Iterator[IPv4Network | IPv6Network]:
-    for entry in listed:
+def _networks(no_proxy: Iterable[str]) -> Iterator[IPv4Network | IPv6Network]:
+    for entry in no_proxy:
         with contextlib.suppress(ValueError):  # Skip host names.
             yield ip_network(entry.strip(), strict=False)
 
@@ -135,14 +136,14 @@ def _tls_context(target: Target, credential: Credential) -> ssl.SSLContext | Non
         try:
             context.load_verify_locations(cadata=target.ca_pem)
         except ssl.SSLError as error:
-            raise KubeconfigError(f"{target.origin}: its certificate-authority is not a PEM certificate") from error
+            raise KubeconfigError(f"{target.origin}: certificate-authority is not a PEM certificate") from error
     else:
         context.load_default_certs()
     if credential.cert_pem and credential.key_pem:
         try:
             load_pair(context, credential.cert_pem, credential.key_pem)
         except OSError as error:
-            raise KubeconfigError(f"{target.origin}: its client certificate and key do not fit together") from error
+            raise KubeconfigError(f"{target.origin}: the client certificate and key do not match") from error
     return context
 
 
@@ -167,19 +168,16 @@ Object = dict[str, Any]
 
 CONNECT_TIMEOUT_S = 5.0
 READ_TIMEOUT_S = 10.0
-PAGE = 500
+PAGE_SIZE = 500
 METADATA_ONLY = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
-_PAUSE_S = 0.25
+_RETRY_INTERVAL_S = 0.25
 _NO_RETRY_S = 1e-3
 #: Remedies for a rejected API server certificate, by substring of the OpenSSL error.
 _TLS_REMEDIES = (
-    ("has expired", "Renew its certificate, or set this machine's clock, if that is fast."),
-    ("not yet valid", "Set this machine's clock, if that is slow: the certificate is new."),
-    ("mismatch", "Name a host that is in its certificate as the kubeconfig's server, or as its tls-server-name."),
-    (
-        "verify failed",
-        "Its certificate does not fit the kubeconfig's certificate-authority. Is that of a former cluster?",
-    ),
+    ("has expired", "Renew the API server's certificate, or correct this machine's clock."),
+    ("not yet valid", "Correct this machine's clock, which may be behind."),
+    ("mismatch", "Set `server` or `tls-server-name` in the kubeconfig to a name that the certificate covers."),
+    ("verify failed", "Update `certificate-authority` in the kubeconfig; it may belong to a previous cluster."),
 )
 
 
@@ -307,9 +305,9 @@ class Api:
 
         Raises ApiUnreachable if no data arrives for `silent_s` seconds. Errors can also be raised while reading.
         """
-        where = f"{path}?{urlencode(query)}"
+        url = f"{path}?{urlencode(query)}"
         timeout = urllib3.Timeout(connect=CONNECT_TIMEOUT_S, read=silent_s)
-        response = self._exchange("GET", where, None, {"Accept": "application/json"}, streamed=timeout)
+        response = self._exchange("GET", url, None, {"Accept": "application/json"}, streamed=timeout)
         try:
             if response.status == 401:
                 self._link.credentials.renew()
@@ -317,7 +315,7 @@ class Api:
                 raise self._response_error("GET", path, response)
             yield Stream(response)
         except urllib3.exceptions.HTTPError as error:
-            raise ApiUnreachable(_unreachable(self.target, error)) from error
+            raise _unreachable(self.target, error, timeout) from error
         finally:
             response.close()
 
@@ -338,7 +336,7 @@ class Api:
     # --- Internals ---------------------------------------------------------------------------------------------------
 
     def _pages(self, path: str, query: Mapping[str, Any] | None, accept: str) -> Iterator[Object]:
-        parameters: dict[str, Any] = {"limit": PAGE, **(query or {})}
+        parameters: dict[str, Any] = {"limit": PAGE_SIZE, **(query or {})}
         while True:
             page = self._read("GET", path, parameters, accept)
             yield from page.get("items") or []
@@ -349,14 +347,14 @@ class Api:
 
     def _read(self, method: str, path: str, query: Mapping[str, Any] | None, accept: str) -> Object:
         deadline = time.monotonic() + self.patience_s
-        where = f"{path}?{urlencode(query)}" if query else path
+        url = f"{path}?{urlencode(query)}" if query else path
         while True:
             try:
-                return self._request(method, where, None, {"Accept": accept})
+                return self._request(method, url, None, {"Accept": accept})
             except (ApiUnreachable, ApiBusy):
                 if time.monotonic() >= deadline:
                     raise
-            time.sleep(_PAUSE_S)
+            time.sleep(_RETRY_INTERVAL_S)
 
     def _send(self, method: str, path: str, body: Object, content: str = "application/json") -> Object:
         return self._request(method, path, body, {"Accept": "application/json", "Content-Type": content})
@@ -371,8 +369,8 @@ class Api:
             return dict(json.loads(response.data or b"{}"))
         except ValueError as error:
             raise ApiUnreachable(
-                f"{self.target.server} ({self.target.origin}) answered {method} {path} with something else than JSON; "
-                "is it a Kubernetes API server?"
+                f"the response of {self.target.server} ({self.target.origin}) to {method} {path} is not JSON",
+                remedy="Check that `server` in the kubeconfig is a Kubernetes API server.",
             ) from error
 
     def _exchange(
@@ -385,27 +383,28 @@ class Api:
         streamed: urllib3.Timeout | None = None,
     ) -> urllib3.BaseHTTPResponse:
         if self.patience_s <= 0:
-            self._link.refuse_if_silent()
+            self._link.fail_fast()
         credential = self._link.credentials.current()
         request_headers = {"User-Agent": "valkeyctl", **headers}
         if credential.authorization:
             request_headers["Authorization"] = credential.authorization
+        timeout = streamed or self._timeout()
         try:
             return self._link.connections(credential).request(
                 method,
                 self.target.server + path,
                 body=None if body is None else json.dumps(body).encode(),
                 headers=request_headers,
-                timeout=streamed or self._timeout(),
+                timeout=timeout,
                 preload_content=streamed is None,
                 retries=False,
                 redirect=False,
             )
         except urllib3.exceptions.HTTPError as error:
-            text = _unreachable(self.target, error)
+            unreachable = _unreachable(self.target, error, timeout)
             if self._request_timeout_s is None:  # A short timeout does not prove that other requests would fail.
-                self._link.remember_silence(text)
-            raise ApiUnreachable(text) from error
+                self._link.mark_unreachable(unreachable)
+            raise unreachable from error
 
     def _timeout(self) -> urllib3.Timeout:
         if self._request_timeout_s is not None:
@@ -422,38 +421,53 @@ class Api:
         # For a rejected eviction, only the causes name the PodDisruptionBudget.
         causes = (status.get("details") or {}).get("causes") or [] if response.status == 429 else []
         message += "".join(f" {cause.get('message')}" for cause in causes if cause.get("message"))
-        where = f"{method} {path.partition('?')[0]} ({self.target.origin})"
+        request = f"{method} {path.partition('?')[0]} ({self.target.origin})"
         code = response.status
-        if code == 401:
-            text = f"{where}: the API server does not accept the credentials: {message}"
-            return ApiForbidden(
-                text, status=code, reason=reason, server_message=message, remedy="Log in again, or mend the user entry."
-            )
-        if code == 403:
-            return ApiForbidden(
-                f"{where}: {message}",
-                status=code,
-                reason=reason,
-                server_message=message,
-                remedy="Grant this right to the user.",
-            )
-        kinds: dict[int, type[ApiError]] = {404: ApiNotFound, 409: ApiConflict, 400: ApiInvalid, 422: ApiInvalid}
-        kind = kinds.get(code, ApiBusy if code == 429 or code >= 500 else ApiError)
-        return kind(f"{where}: {message}", status=code, reason=reason, server_message=message)
+        kinds: dict[int, type[ApiError]] = {
+            400: ApiInvalid,
+            401: ApiForbidden,
+            403: ApiForbidden,
+            404: ApiNotFound,
+            409: ApiConflict,
+            422: ApiInvalid,
+            429: ApiBusy,
+        }
+        kind = kinds.get(code, ApiBusy if code >= 500 else ApiError)
+        remedies = {
+            401: "Log in again, or fix the user entry in the kubeconfig.",
+            403: "Grant this permission to the user with RBAC.",
+        }
+        return kind(
+            f"{request} {'was not authenticated' if code == 401 else 'failed'}",
+            cause=message,
+            remedy=remedies.get(code, ""),
+            status=code,
+            reason=reason,
+            server_message=message,
+        )
 
 
-def _unreachable(target: Target, error: urllib3.exceptions.HTTPError) -> str:
-    where = f"the API server at {target.server} ({target.origin})"
+def _unreachable(target: Target, error: urllib3.exceptions.HTTPError, timeout: urllib3.Timeout) -> ApiUnreachable:
+    """Translate the transport error of a request that was sent with `timeout`."""
+    server = f"the API server at {target.server} ({target.origin})"
     if isinstance(error, urllib3.exceptions.SSLError):
         remedy = next((remedy for pattern, remedy in _TLS_REMEDIES if pattern in str(error)), "")
-        return f"{where} is not trusted: {error}. {remedy}".rstrip()
+        return ApiUnreachable(f"{server} is not trusted", cause=str(error), remedy=remedy)
     # In urllib3, NewConnectionError (such as a refused connection) is a subclass of TimeoutError.
     refused = isinstance(error, urllib3.exceptions.NewConnectionError)
     if isinstance(error, urllib3.exceptions.TimeoutError) and not refused:
-        within = f"within {CONNECT_TIMEOUT_S:.0f} to {READ_TIMEOUT_S:.0f} s"
-        return f"{where} gave no answer {within}. Is the cluster up, and reachable from here (VPN, firewall, proxy)?"
-    cause = re.sub(r"^\[Errno -?\d+\] ", "", str(error).rpartition(": ")[2] or str(error))
-    return f"{where} cannot be reached: {cause}. Is the cluster up, and the right context chosen?"
+        # urllib3 reports a timeout of the TLS handshake as a read timeout. Only its message has the value that applied.
+        stated = re.search(r"timeout=(\d+(\.\d+)?)", str(error))
+        timeout_s = timeout.total or (float(stated[1]) if stated else timeout.read_timeout)
+        return ApiUnreachable(
+            f"{server} did not respond within {timeout_s:g} s",
+            remedy="Check that the cluster is running and is reachable from this machine (VPN, firewall, proxy).",
+        )
+    return ApiUnreachable(
+        f"{server} cannot be reached",
+        cause=re.sub(r"^\[Errno -?\d+\] ", "", str(error).rpartition(": ")[2] or str(error)),
+        remedy="Check that the cluster is running and that the kubeconfig context is correct.",
+    )
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -470,7 +484,7 @@ SILENT_S = 150.0
 #: The initial and maximum delay of the exponential backoff after a failure, in seconds.
 PAUSE_S = (1.0, 30.0)
 #: The delay after a 401 or 403, which usually needs an administrator to fix.
-REFUSED_S = 60.0
+FORBIDDEN_BACKOFF_S = 60.0
 _GONE = 410
 
 
@@ -556,10 +570,12 @@ class Follow:
             self._version = ""
             if int(payload.get("code") or 0) == _GONE:
                 return False
-            text = (
-                f"the watch of {self._name} was ended: {payload.get('message') or payload.get('reason') or 'no reason'}"
+            raise ApiError(
+                f"the API server ended the watch on {self._name}",
+                cause=str(payload.get("message") or payload.get("reason") or ""),
+                status=int(payload.get("code") or 0),
+                reason=str(payload.get("reason") or ""),
             )
-            raise ApiError(text, status=int(payload.get("code") or 0), reason=str(payload.get("reason") or ""))
         self._version = str((payload.get("metadata") or {}).get("resourceVersion") or self._version)
         if kind in ("ADDED", "MODIFIED"):
             self._on_change(payload)
@@ -571,7 +587,7 @@ class Follow:
         if isinstance(error, ApiError) and error.status == _GONE:
             self._version = ""
         if isinstance(error, ApiForbidden):
-            return REFUSED_S
+            return FORBIDDEN_BACKOFF_S
         first, longest = self._backoff_range_s
         delay: float = min(longest, first * 2 ** min(self._failures - 1, 10))
         return delay * random.uniform(0.75, 1.25)  # noqa: S311 - jitter, not cryptography
@@ -588,4 +604,4 @@ def _events(stream: Stream) -> Iterator[Object]:
             try:
                 yield dict(json.loads(line))
             except ValueError as error:
-                raise ApiUnreachable("the watch told something else than JSON") from error
+                raise ApiUnreachable("the API server sent a watch event that is not JSON") from error

@@ -37,7 +37,7 @@ class PodDirectory(ABC, Generic[M]):
         return {endpoint.member: endpoint for endpoint in found if endpoint is not None}
 
     def there(self) -> tuple[M, ...]:
-        """Return the sorted members that a StatefulSet's `replicas` asks for or that still have a Pod."""
+        """Return the sorted members that a StatefulSet requests or that still have a Pod."""
         requested = map(self._member_named, _requested_pods(self.workloads()))
         existing = map(self.member_of, self.pods())
         return tuple(sorted({member for member in (*requested, *existing) if member is not None}))
@@ -73,7 +73,7 @@ class PodDirectory(ABC, Generic[M]):
 
 
 def _requested_pods(workloads: Iterable[Object]) -> set[str]:
-    """Return the names of the Pods that the StatefulSets' `replicas` ask for."""
+    """Return the names of the Pods that the StatefulSets request through `replicas`."""
     return {
         f"{workload['metadata']['name']}-{ordinal}"
         for workload in workloads
@@ -124,7 +124,7 @@ class Directory(PodDirectory[Member]):
 
 
 def running_pods(directory: Directory) -> tuple[str, ...]:
-    """Return the sorted names of the Pods that exist in any state or that a StatefulSet's `replicas` asks for."""
+    """Return the sorted names of the Pods that exist in any state or that a StatefulSet requests."""
     requested = _requested_pods(directory.workloads())
     return tuple(sorted({str(pod["metadata"]["name"]) for pod in directory.pods()} | requested))
 

@@ -107,30 +107,30 @@ def read_endpoints(api: Api, namespace: str, instance: str) -> Slices:
     return Slices(api.get(slice_path(namespace, primary_service_name(instance))), ro)
 
 
-def write_over(api: Api, known: Slices, what: Wanted) -> tuple[str, ...]:
-    """Update the slices that differ from `what`, `-rw` first. Returns a description of each update.
+def write_over(api: Api, current: Slices, desired: Wanted) -> tuple[str, ...]:
+    """Update the slices that differ from `desired`, `-rw` first. Returns a description of each update.
 
     Raises:
-        ApiConflict: A slice has changed since `known` was read. The caller must read and decide again before retrying.
+        ApiConflict: A slice has changed since `current` was read. The caller must read and decide again.
         KubeError: A request failed otherwise.
     """
     lines: list[str] = []
-    for existing, endpoints in ((known.rw, what.rw), (known.ro, what.ro)):
+    for existing, endpoints in ((current.rw, desired.rw), (current.ro, desired.ro)):
         body = None if endpoints is None else filled(existing, endpoints)
         if body is None:
             continue
         name = str(existing["metadata"]["name"])
         api.replace(slice_path(str(existing["metadata"]["namespace"]), name), body)
-        lines.append(f"{name}: {', '.join(str(endpoint.member) for endpoint in endpoints or ()) or 'nobody'}")
+        lines.append(f"{name}: {', '.join(str(endpoint.member) for endpoint in endpoints or ()) or 'no endpoints'}")
     return tuple(lines)
 
 
-def write_endpoints(api: Api, namespace: str, instance: str, what: Wanted) -> tuple[str, ...]:
-    """Read the slices and update those that differ from `what`, which must be a fresh decision. Idempotent.
+def write_endpoints(api: Api, namespace: str, instance: str, desired: Wanted) -> tuple[str, ...]:
+    """Read the slices and update those that differ from `desired`, which must be a fresh decision. Idempotent.
 
     Raises the errors of `read_endpoints` and `write_over`.
     """
-    return () if what == Wanted() else write_over(api, read_endpoints(api, namespace, instance), what)
+    return () if desired == Wanted() else write_over(api, read_endpoints(api, namespace, instance), desired)
 
 
 def new_slice(
@@ -153,19 +153,21 @@ def new_slice(
     }
 
 
-def filled(known: Object, endpoints: Sequence[Endpoint]) -> Object | None:
-    """Return a copy of the slice `known` with these endpoints, or None if it already has exactly these."""
-    namespace = str(known["metadata"]["namespace"])
+def filled(endpoint_slice: Object, endpoints: Sequence[Endpoint]) -> Object | None:
+    """Return a copy of the slice with these endpoints, or None if it already has exactly these."""
+    namespace = str(endpoint_slice["metadata"]["namespace"])
     members = [_entry(endpoint, namespace) for endpoint in endpoints]
     ports = [{"name": PORT_NAME, "port": endpoint.port, "protocol": "TCP"} for endpoint in endpoints[:1]]
-    if _matches(known.get("endpoints") or [], members) and _matches(known.get("ports") or [], ports):
+    if _matches(endpoint_slice.get("endpoints") or [], members) and _matches(endpoint_slice.get("ports") or [], ports):
         return None
-    return {**known, "endpoints": members, "ports": ports}
+    return {**endpoint_slice, "endpoints": members, "ports": ports}
 
 
-def members_in(known: Object) -> tuple[str, ...]:
+def members_in(endpoint_slice: Object) -> tuple[str, ...]:
     """Return the names of the Pods in a slice, in order."""
-    return tuple(str((entry.get("targetRef") or {}).get("name") or "") for entry in known.get("endpoints") or [])
+    return tuple(
+        str((entry.get("targetRef") or {}).get("name") or "") for entry in endpoint_slice.get("endpoints") or []
+    )
 
 
 def _family_of(service: Object) -> str:
@@ -173,17 +175,17 @@ def _family_of(service: Object) -> str:
     return families[0]
 
 
-def _entry(one: Endpoint, namespace: str) -> Object:
+def _entry(endpoint: Endpoint, namespace: str) -> Object:
     return {
-        "addresses": [one.address],
+        "addresses": [endpoint.address],
         "conditions": {"ready": True, "serving": True, "terminating": False},
-        "targetRef": {"kind": "Pod", "name": one.pod, "namespace": namespace},
+        "targetRef": {"kind": "Pod", "name": endpoint.pod, "namespace": namespace},
     }
 
 
-def _matches(known: Sequence[Mapping[str, Any]], made: Sequence[Mapping[str, Any]]) -> bool:
+def _matches(actual: Sequence[Mapping[str, Any]], expected: Sequence[Mapping[str, Any]]) -> bool:
     """Return whether the entries match pairwise, ignoring fields that the API server added."""
-    return len(known) == len(made) and all(
+    return len(actual) == len(expected) and all(
         all(existing.get(key) == value for key, value in desired.items())
-        for existing, desired in zip(known, made, strict=True)
+        for existing, desired in zip(actual, expected, strict=True)
     )

@@ -70,11 +70,12 @@ def resolve(kubeconfig: str | None, context: str | None) -> Target:
         if kubeconfig is None and context is None and (SERVICE_ACCOUNT / "token").is_file():
             return in_cluster()
         raise KubeconfigError(
-            f"no kubeconfig at {origin}. Name one in $KUBECONFIG or in the stack's connection, "
-            "or run where Pods have a service account."
+            f"no kubeconfig at {origin}",
+            remedy="Set $KUBECONFIG or the kubeconfig in the stack's connection, or run in a Pod with a "
+            "ServiceAccount.",
         )
     documents = [_parse(_read(path), str(path), path.resolve().parent) for path in found]
-    return _from_document(_merge(documents), context, ", ".join(_short(path) for path in found))
+    return _from_document(_merge(documents), context, ", ".join(_display_path(path) for path in found))
 
 
 def in_cluster() -> Target:
@@ -82,7 +83,7 @@ def in_cluster() -> Target:
     folder = SERVICE_ACCOUNT
     host, port = os.environ.get("KUBERNETES_SERVICE_HOST"), os.environ.get("KUBERNETES_SERVICE_PORT", "443")
     if not host:
-        raise KubeconfigError("KUBERNETES_SERVICE_HOST is not set: this is no Pod, or its service links are off")
+        raise KubeconfigError("cannot load the in-cluster configuration", cause="KUBERNETES_SERVICE_HOST is not set")
     namespace = folder / "namespace"
     return Target(
         server=f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}",
@@ -106,7 +107,7 @@ def data_of(entry: Mapping[str, Any], key: str, where: str) -> str | None:
         try:
             return base64.b64decode(str(encoded), validate=False).decode()
         except (binascii.Error, UnicodeDecodeError) as error:
-            raise KubeconfigError(f"{where}: {key}-data is not base64 of a PEM text") from error
+            raise KubeconfigError(f"{where}: {key}-data is not base64-encoded PEM") from error
     path = file_of(entry, key)
     return _read(path) if path else None
 
@@ -125,7 +126,7 @@ def _paths(kubeconfig: str | None) -> tuple[list[Path], str]:
     return [Path("~/.kube/config").expanduser()], "~/.kube/config"
 
 
-def _short(path: Path) -> str:
+def _display_path(path: Path) -> str:
     try:
         return f"~/{path.relative_to(Path.home())}"
     except ValueError:
@@ -136,7 +137,7 @@ def _read(path: Path) -> str:
     try:
         return path.read_text()
     except (OSError, UnicodeDecodeError) as error:
-        raise KubeconfigError(f"cannot read {path}: {error}") from error
+        raise KubeconfigError(f"cannot read {path}", cause=str(error)) from error
 
 
 def _parse(text: str, where: str, base: Path) -> dict[str, Any]:
@@ -148,9 +149,9 @@ def _parse(text: str, where: str, base: Path) -> dict[str, Any]:
         # Omit the parser's message: it quotes the text, which may contain a private key.
         mark = getattr(error, "problem_mark", None)
         line = f", line {mark.line + 1}" if mark is not None else ""
-        raise KubeconfigError(f"{where} is not YAML{line}") from None
+        raise KubeconfigError(f"{where} is not valid YAML{line}") from None
     if not isinstance(document, dict):
-        raise KubeconfigError(f"{where} is no kubeconfig: it holds no mapping")
+        raise KubeconfigError(f"{where} is not a kubeconfig", cause="the document is not a YAML map")
     parsed = cast("dict[str, Any]", document)
     for kind, inner in (("clusters", "cluster"), ("users", "user")):
         for entry in _entries(parsed, kind):
@@ -180,21 +181,23 @@ def _find_entry(document: Mapping[str, Any], kind: str, name: object, inner: str
         if entry.get("name") == name:
             return cast("dict[str, Any]", entry.get(inner) or {})
     names = sorted(str(entry.get("name")) for entry in _entries(document, kind))
-    raise KubeconfigError(f"{where} has no {inner} '{name}'; it has: {', '.join(names) or 'none'}")
+    raise KubeconfigError(f"{where} has no {inner} '{name}'; available: {', '.join(names) or 'none'}")
 
 
 def _from_document(document: Mapping[str, Any], context: str | None, where: str) -> Target:
     name = context or document.get("current-context")
     if not name:
         names = sorted(str(entry.get("name")) for entry in _entries(document, "contexts"))
-        raise KubeconfigError(f"{where} has no current context; name one of: {', '.join(names) or 'none'}")
+        raise KubeconfigError(
+            f"{where} has no current context", remedy=f"Select a context; available: {', '.join(names) or 'none'}."
+        )
     context_entry = _find_entry(document, "contexts", name, "context", where)
     cluster = _find_entry(document, "clusters", context_entry.get("cluster"), "cluster", where)
     user = _find_entry(document, "users", context_entry["user"], "user", where) if context_entry.get("user") else {}
     origin = f"context '{name}' of {where}"
     server = str(cluster.get("server") or "").rstrip("/")
     if not server:
-        raise KubeconfigError(f"{origin}: its cluster '{context_entry.get('cluster')}' names no server")
+        raise KubeconfigError(f"{origin}: cluster '{context_entry.get('cluster')}' has no server")
     return Target(
         server=server,
         origin=origin,
@@ -290,7 +293,7 @@ def _from_token_file(user: Mapping[str, Any], where: str) -> Credential:
     try:
         token = path.read_text().strip() if path else ""
     except OSError as error:
-        raise KubeconfigError(f"{where}: cannot read its token file: {error}") from error
+        raise KubeconfigError(f"{where}: cannot read the token file", cause=str(error)) from error
     return Credential(f"Bearer {token}", expires_in_s=TOKEN_FILE_TTL_S + EXPIRY_MARGIN_S)
 
 
@@ -298,7 +301,7 @@ def _from_plugin(target: Target, spec: Mapping[str, Any]) -> Credential:
     command = str(spec.get("command") or "")
     base = file_of({**target.user, "here": "."}, "here")
     arguments = [str(argument) for argument in spec.get("args") or []]
-    where = f"{target.origin}: its credential plugin '{command}'"
+    where = f"{target.origin}: credential plugin '{command}'"
     try:
         result = subprocess.run(
             [command, *arguments],
@@ -312,25 +315,25 @@ def _from_plugin(target: Target, spec: Mapping[str, Any]) -> Credential:
         )
     except FileNotFoundError as error:
         hint = str(spec.get("installHint") or "").strip()
-        raise KubeconfigError(f"{where} is not installed. {hint}".rstrip()) from error
+        raise KubeconfigError(f"{where} is not installed", remedy=hint) from error
     except (OSError, subprocess.TimeoutExpired) as error:
-        cause = f"gave no answer in {EXEC_TIMEOUT_S:.0f} s" if isinstance(error, subprocess.TimeoutExpired) else error
-        raise KubeconfigError(f"{where} failed: {cause}") from error
+        cause = f"timed out after {EXEC_TIMEOUT_S:.0f} s" if isinstance(error, subprocess.TimeoutExpired) else error
+        raise KubeconfigError(f"{where} failed", cause=str(cause)) from error
     if result.returncode != 0:
         # Show only stderr, because stdout may contain the token.
-        raise KubeconfigError(f"{where} exited with {result.returncode}: {result.stderr.strip()[-500:]}")
+        raise KubeconfigError(f"{where} exited with {result.returncode}", cause=result.stderr.strip()[-500:])
     try:
         status: dict[str, Any] = json.loads(result.stdout)["status"]
-    except (ValueError, KeyError, TypeError) as error:
+        token = status.get("token")
+    except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise KubeconfigError(f"{where} did not print an ExecCredential") from error
-    token = status.get("token")
     if not token and not status.get("clientCertificateData"):
-        raise KubeconfigError(f"{where} gave neither token nor certificate")
+        raise KubeconfigError(f"{where} returned neither a token nor a certificate")
     return Credential(
         f"Bearer {token}" if token else None,
         status.get("clientCertificateData"),
         status.get("clientKeyData"),
-        _seconds_until(status.get("expirationTimestamp")),
+        _seconds_until(status.get("expirationTimestamp"), where),
     )
 
 
@@ -354,11 +357,20 @@ def _plugin_environment(target: Target, spec: Mapping[str, Any]) -> dict[str, st
     return {**os.environ, **extra, "KUBERNETES_EXEC_INFO": json.dumps(request)}
 
 
-def _seconds_until(timestamp: str | None) -> float | None:
+def _seconds_until(timestamp: object, plugin: str) -> float | None:
     if not timestamp:
         return None
-    end = datetime.datetime.fromisoformat(timestamp.replace("Z", "+00:00"))
-    return (end - datetime.datetime.now(tz=datetime.UTC)).total_seconds()
+    try:
+        # The subtraction raises TypeError for a timestamp without a time zone.
+        return (
+            datetime.datetime.fromisoformat(str(timestamp)) - datetime.datetime.now(tz=datetime.UTC)
+        ).total_seconds()
+    except (ValueError, TypeError) as error:
+        raise KubeconfigError(
+            f"{plugin} returned an invalid expirationTimestamp",
+            cause=f"{timestamp!r} is not an RFC 3339 timestamp",
+            remedy="Fix or upgrade the credential plugin.",
+        ) from error
 
 
 def _from_auth_provider(target: Target) -> Credential:
@@ -370,8 +382,10 @@ def _from_auth_provider(target: Target) -> Credential:
             dict(target.raw), context=target.context, client_configuration=settings, persist_config=False
         )
     except config.ConfigException as error:
-        raise KubeconfigError(f"{target.origin}: {error}") from error
+        raise KubeconfigError(f"{target.origin}: the auth-provider failed", cause=str(error)) from error
     token = settings.api_key.get("BearerToken")
     if not token:
-        raise KubeconfigError(f"{target.origin}: its auth-provider gave no token; use a credential plugin instead")
+        raise KubeconfigError(
+            f"{target.origin}: the auth-provider returned no token", remedy="Use an exec credential plugin instead."
+        )
     return Credential(str(token), expires_in_s=TOKEN_FILE_TTL_S + EXPIRY_MARGIN_S)

@@ -154,6 +154,7 @@ WISH_KEPT_S = 10.0
 #: Stored instead of `leaseTransitions` if another process held or requested the Lease at the last attempt.
 _HELD = -1
 _MAX_TRUSTED_DURATION_S = 60.0
+_RESUME_REMEDY = "Run `pulumi up` again; it resumes where it stopped."
 #: The timeout of a renewal, as a fraction of the Lease duration. A connection that a NAT or VPN silently dropped never
 #: responds, and a retry must fit in before the Lease expires.
 _RENEWAL_TIMEOUT_FRACTION = 0.4
@@ -232,12 +233,15 @@ class Lease:
         another process has requested the Lease.
         """
         if self._lost_reason:
-            raise Interrupted(self._lost_reason, remedy="What was done is kept; run it again.")
+            raise Interrupted(self._lost_reason, remedy=_RESUME_REMEDY)
         if self._preemptible and self._requested_by:
-            raise Interrupted(f"it gives way to {self._requested_by}", remedy="What was done is kept.")
+            raise Interrupted(f"preempted by {self._requested_by}, which requested the Lease")
         if time.monotonic() >= self._valid_until:
-            message = f"the Lease could not be renewed for {self._timing.duration_s} s: the API server does not answer"
-            raise Interrupted(message, remedy="What was done is kept; run it again.")
+            raise Interrupted(
+                f"the Lease could not be renewed for {self._timing.duration_s} s",
+                cause="the API server did not respond",
+                remedy=_RESUME_REMEDY,
+            )
 
     def release(self) -> None:
         """Stop renewing and release the Lease. Idempotent. If the release fails, the Lease is left to expire."""
@@ -252,7 +256,7 @@ class Lease:
             try:
                 self._api.replace(self._path, {**self._body, "spec": spec})
             except ApiConflict:
-                if self._still_ours():
+                if self._is_still_held():
                     continue
             except KubeError:
                 pass
@@ -266,7 +270,7 @@ class Lease:
                 self._body = self._api.replace(self._path, _renewed(self._body))
             except (ApiConflict, ApiNotFound):
                 # Another process annotated, acquired or deleted the Lease. If it is still ours, renew it immediately.
-                if not self._still_ours():
+                if not self._is_still_held():
                     return
                 with suppress(KubeError):
                     self._body = self._api.replace(self._path, _renewed(self._body))
@@ -277,7 +281,7 @@ class Lease:
                 continue
             self._valid_until = sent_at + self._timing.duration_s
 
-    def _still_ours(self) -> bool:
+    def _is_still_held(self) -> bool:
         try:
             current = self._api.find(self._path)
         except KubeError:
@@ -287,7 +291,7 @@ class Lease:
             return False
         identity = (current.get("spec") or {}).get("holderIdentity")
         if identity != self.holder.identity:
-            self._lost_reason = f"the Lease was taken over by {identity or 'somebody who has released it'}"
+            self._lost_reason = f"the Lease was taken over by {identity or 'a process that has since released it'}"
             return False
         self._body = current
         self._requested_by = _requester_of(current)
@@ -332,7 +336,7 @@ def acquire(
     may_go_on: Callable[[], None] = lambda: None,
 ) -> Lease:
     """Acquire the Lease as `hold` does. The caller must release it."""
-    watch = _Watch(claim.timing)
+    observer = _LeaseObserver(claim.timing)
     while True:
         may_go_on()
         sent_at = time.monotonic()
@@ -341,19 +345,21 @@ def acquire(
             if current is None:
                 body = api.create(claim.collection, _new_lease(claim))
                 return Lease(api, claim, body, sent_at)
-            if watch.free(current):
+            if observer.is_free(current):
                 body = api.replace(claim.path, _acquired(current, claim))
                 return Lease(api, claim, body, sent_at)
             if holds_as_agent(current) and _requester_of(current) != claim.holder.identity:
                 request_patch = {"metadata": {"annotations": {WISH_ANNOTATION: claim.holder.identity}}}
-                watch.wrote(current, api.merge(claim.path, request_patch))
+                observer.record_own_write(current, api.merge(claim.path, request_patch))
         except ApiConflict:
             continue  # Another process wrote first. Read the Lease again.
         except ApiNotFound as error:
             if current is None:
-                raise ApiError(f"namespace {claim.namespace} does not exist, so there is no Lease to take") from error
+                raise ApiError(
+                    f"cannot create Lease {claim.instance}", cause=f"namespace {claim.namespace} does not exist"
+                ) from error
             continue
-        watch.wait(current, claim.instance, progress)
+        observer.wait(current, claim.instance, progress)
 
 
 class AgentTurn:
@@ -362,7 +368,7 @@ class AgentTurn:
     def __init__(self, api: Api, namespace: str, instance: str, *, pod: str, timing: Timing = AGENT_TIMING) -> None:
         self._api = api
         self._claim = Claim(namespace, instance, "", this_process(f"agent {pod}"), timing, by_agent=True)
-        self._watch = _Watch(timing)
+        self._observer = _LeaseObserver(timing)
         self._requester, self._requested_at = "", 0.0
         self._last_transitions: int | None = None
 
@@ -378,7 +384,7 @@ class AgentTurn:
         """
         sent_at = time.monotonic()
         current = self._api.get(self._claim.path)
-        free = self._watch.free(current) and not self._is_requested(current, sent_at)
+        free = self._observer.is_free(current) and not self._is_requested(current, sent_at)
         previous, self._last_transitions = self._last_transitions, _transitions(current) if free else _HELD
         if not free or not (after_others or previous in (None, self._last_transitions)):
             return None
@@ -427,17 +433,17 @@ def held_by(lease: Object) -> str:
     """
     spec: dict[str, Any] = lease.get("spec") or {}
     identity = str(spec.get("holderIdentity") or "")
-    if not identity or _is_gone(lease):
+    if not identity or _holder_is_dead(lease):
         return ""
     with suppress(ValueError):
         renewed = datetime.datetime.fromisoformat(str(spec.get("renewTime")))
-        silent_s = (datetime.datetime.now(tz=datetime.UTC) - renewed).total_seconds()
-        if silent_s > float(spec.get("leaseDurationSeconds") or 0) + _MAX_CLOCK_SKEW_S:
+        age_s = (datetime.datetime.now(tz=datetime.UTC) - renewed).total_seconds()
+        if age_s > float(spec.get("leaseDurationSeconds") or 0) + _MAX_CLOCK_SKEW_S:
             return ""
     return identity
 
 
-def _is_gone(lease: Object) -> bool:
+def _holder_is_dead(lease: Object) -> bool:
     """Return whether the current holder is a process on this machine that has died."""
     holder = parse_holder((lease["metadata"].get("annotations") or {}).get(HOLDER_ANNOTATION))
     return holder is not None and holder.identity == lease["spec"].get("holderIdentity") and holder.is_gone()
@@ -451,7 +457,7 @@ def _transitions(lease: Object) -> int:
     return int((lease.get("spec") or {}).get("leaseTransitions") or 0)
 
 
-class _Watch:
+class _LeaseObserver:
     """A waiter's record of the changes to a Lease that another process holds."""
 
     def __init__(self, timing: Timing) -> None:
@@ -462,12 +468,12 @@ class _Watch:
         self._renewals = -1
         self._reported_at = float("-inf")
 
-    def free(self, lease: Object) -> bool:
+    def is_free(self, lease: Object) -> bool:
         """Return whether the Lease is released, held by a dead local process, or unchanged for its duration."""
         spec: dict[str, Any] = lease.get("spec") or {}
         if not spec.get("holderIdentity"):
             return True
-        if _is_gone(lease):
+        if _holder_is_dead(lease):
             return True
         now = time.monotonic()
         if lease["metadata"].get("resourceVersion") != self._version:
@@ -476,7 +482,7 @@ class _Watch:
         duration_s = float(spec.get("leaseDurationSeconds") or self._timing.duration_s)
         return now - self._changed_at >= min(duration_s, _MAX_TRUSTED_DURATION_S)
 
-    def wrote(self, before: Object, after: Object) -> None:
+    def record_own_write(self, before: Object, after: Object) -> None:
         """Record the waiter's own write, so that it is not mistaken for a renewal by the holder."""
         if before["metadata"].get("resourceVersion") == self._version:
             self._version = after["metadata"].get("resourceVersion")
@@ -490,14 +496,15 @@ class _Watch:
         if self._renewals > 0 and now - self._started_at >= patience_s:
             duration_s = spec.get("leaseDurationSeconds")
             raise LeaseHeld(
-                f"instance {instance} is being worked on by {holder}, since {since}; its Lease was renewed just now "
-                f"({spec.get('renewTime')}) and runs {duration_s} s from each renewal",
-                remedy="Wait until that has ended, then run this again.",
+                f"instance {instance} is locked by {holder}",
+                cause=f"the Lease was acquired at {since}, was last renewed at {spec.get('renewTime')}, and expires "
+                f"{duration_s} s after each renewal",
+                remedy="Wait for that operation to finish, then run the command again.",
             )
         if now - self._reported_at >= 1:
             self._reported_at = now
-            suffix = " and was asked to give way" if holds_as_agent(lease) else ""
-            progress(f"waiting for {holder}, which holds {instance} since {since}{suffix}")
+            suffix = "; requested its release" if holds_as_agent(lease) else ""
+            progress(f"waiting for Lease {instance}, held by {holder} since {since}{suffix}")
         time.sleep(self._timing.poll_s)
 
 

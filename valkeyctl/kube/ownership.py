@@ -51,7 +51,7 @@ class Foreign:
     owner: str
 
     def __str__(self) -> str:
-        return f"{self.wanted.kind} {self.wanted.name} " + (f"of {self.owner}" if self.owner else "(without owner)")
+        return f"{self.wanted.kind} {self.wanted.name} " + (f"(owned by {self.owner})" if self.owner else "(no owner)")
 
 
 def foreign(wanted: Iterable[Wanted], found: Mapping[Wanted, Object], owners: Collection[str]) -> list[Foreign]:
@@ -70,25 +70,25 @@ def foreign(wanted: Iterable[Wanted], found: Mapping[Wanted, Object], owners: Co
     return result
 
 
-def made_for(one: Wanted, workloads: Collection[str]) -> bool:
-    """Return whether `one` is a PVC of one of these StatefulSets, named `<template>-<StatefulSet>-<ordinal>`.
+def made_for(ref: Wanted, workloads: Collection[str]) -> bool:
+    """Return whether `ref` is a PVC of one of these StatefulSets, named `<template>-<StatefulSet>-<ordinal>`.
 
     If a PVC is deleted manually, the StatefulSet controller recreates it for the next Pod without an owner annotation.
     """
-    workload, _, ordinal = one.name.partition("-")[2].rpartition("-")
-    return one.kind == "PersistentVolumeClaim" and ordinal.isdecimal() and workload in workloads
+    workload, _, ordinal = ref.name.partition("-")[2].rpartition("-")
+    return ref.kind == "PersistentVolumeClaim" and ordinal.isdecimal() and workload in workloads
 
 
-def owner_of(known: Object) -> str:
+def owner_of(item: Object) -> str:
     """Return the object's owner annotation, or "" if it has none."""
-    return str((known["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or "")
+    return str((item["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or "")
 
 
 def find(api: Api, namespace: str, wanted: Collection[Wanted]) -> dict[Wanted, Object]:
     """Return the metadata of the wanted objects that exist. Lists each kind once, in parallel."""
     kinds = sorted({(ref.api_version, ref.kind) for ref in wanted})
 
-    def listed(kind: tuple[str, str]) -> dict[Wanted, Object]:
+    def list_kind(kind: tuple[str, str]) -> dict[Wanted, Object]:
         path = path_of(kind[0], plural_of(api, *kind), namespace)
         try:
             items = api.items(path, metadata_only=True)
@@ -97,7 +97,7 @@ def find(api: Api, namespace: str, wanted: Collection[Wanted]) -> dict[Wanted, O
         return {Wanted(*kind, str(item["metadata"]["name"])): item for item in items}
 
     with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
-        by_kind = list(pool.map(listed, kinds))
+        by_kind = list(pool.map(list_kind, kinds))
     names = set(wanted)
     return {ref: item for found in by_kind for ref, item in found.items() if ref in names}
 
@@ -119,8 +119,8 @@ def refuse_foreign(
     arguments = " ".join(f"{conflict.wanted.kind.lower()}/{conflict.wanted.name}" for conflict in conflicts)
     owner = next(iter(owners), "")
     raise OwnedByOthers(
-        f"namespace {namespace} already holds what this instance would write: {listing}",
-        remedy="Choose another name or namespace, or delete them. To hand them over on purpose, kubectl -n "
+        f"objects that this instance would create already exist in namespace {namespace}: {listing}",
+        remedy="Choose another name or namespace, or delete the objects. To adopt them, run: kubectl -n "
         f"{namespace} annotate {arguments} --overwrite {OWNER_ANNOTATION}={owner}",
     )
 
@@ -148,7 +148,7 @@ def plural_of(api: Api, api_version: str, kind: str) -> str:
     for resource in api.get(root).get("resources") or []:
         if resource.get("kind") == kind and "/" not in str(resource.get("name")):
             return str(resource["name"])
-    raise ApiNotFound(f"the API server knows no {kind} in {api_version}")
+    raise ApiNotFound(f"the API server does not serve {kind} in {api_version}")
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -255,12 +255,12 @@ def wait_until_gone(
         listing = ", ".join(f"{ref.kind} {ref.name}" for ref in remaining[:4]) + (" …" if len(remaining) > 4 else "")
         if time.monotonic() >= deadline:
             raise ApiError(
-                f"still being deleted after {wait_s:.0f} s, and to be made anew: {listing}",
+                f"cannot recreate objects that are still terminating after {wait_s:.0f} s: {listing}",
                 where=f"namespace {namespace}",
-                remedy=f"See what keeps it: `kubectl -n {namespace} get pods -o wide` shows Pods that don't stop (of a "
-                "node that is gone for good, `kubectl delete node` frees them). Then run it again.",
+                remedy=f"Find the Pods that do not stop with `kubectl -n {namespace} get pods -o wide`. If their node "
+                "is permanently lost, run `kubectl delete node`. Then run `pulumi up` again.",
             )
-        progress(f"waiting until it is gone, as it is still being deleted: {listing}")
+        progress(f"waiting for terminating objects to be deleted: {listing}")
         time.sleep(_POLL_S)
         found = find(api, namespace, list(found))
 
@@ -314,7 +314,8 @@ def write_code(
             else:
                 cause = f"belongs to {owner}" if owner else f"has no {OWNER_ANNOTATION} annotation"
                 raise OwnedByOthers(
-                    f"cannot write the agent bundle: ConfigMap '{name}' exists and {cause}",
+                    "cannot write the agent bundle",
+                    cause=f"ConfigMap '{name}' exists and {cause}",
                     remedy="Delete the ConfigMap, or choose another name for the instance.",
                 )
         except (ApiConflict, ApiNotFound):

@@ -24,7 +24,7 @@ _VARIABLE_PARTS = re.compile(
 )
 #: Scheduler messages for a PVC without a volume: unknown StorageClass, no default class, or too little capacity.
 _NO_VOLUME = re.compile("unbound (immediate )?PersistentVolumeClaims|persistent volumes to bind|enough free storage")
-#: Scheduler messages for a volume whose zone or node has no place for the Pod.
+#: Scheduler messages for a volume whose zone or node has no capacity for the Pod.
 _VOLUME_ELSEWHERE = re.compile("volume node affinity|PersistentVolume's node affinity|no available volume zone")
 _CRASH_REASONS = frozenset({"CrashLoopBackOff", "RunContainerError", "CreateContainerError", "Error", OUT_OF_MEMORY})
 
@@ -35,7 +35,7 @@ def trouble(facts: Sequence[PodFacts]) -> list[str]:
 
 
 def with_pods(what: str, lines: Sequence[str]) -> str:
-    """Append the lines of `trouble` to a message: `Pods can't start. Pods: sessions-s0-0: ErrImagePull (…)`."""
+    """Append the lines of `trouble` to a message: `Pods cannot start. Pods: sessions-s0-0: ErrImagePull (…)`."""
     return f"{what}. Pods: {'; '.join(lines)}" if lines else what
 
 
@@ -52,7 +52,7 @@ def pod_conditions(facts: Sequence[PodFacts]) -> tuple[Condition, ...]:
             "PodsOutdated",
             Status.TRUE if outdated else Status.FALSE,
             "RevisionBehind" if outdated else "AllCurrent",
-            f"still run the former template: {', '.join(outdated)}" if outdated else "",
+            f"still on the previous template: {', '.join(outdated)}" if outdated else "",
         ),
     )
 
@@ -60,15 +60,15 @@ def pod_conditions(facts: Sequence[PodFacts]) -> tuple[Condition, ...]:
 def pending_roll(facts: Sequence[PodFacts]) -> tuple[str, ...]:
     """Describe the rolling update that `pulumi up` would perform, or return () if no Pod is outdated."""
     outdated = [fact for fact in facts if fact.outdated]
-    return (f"replace the Pods that are older than their template: {_names(outdated)}",) if outdated else ()
+    return (f"replace outdated Pods: {_names(outdated)}",) if outdated else ()
 
 
 def advice(facts: Sequence[PodFacts]) -> list[str]:
     """Return the suggested fixes for the Pods' problems, without duplicates. Empty if the only option is to wait."""
     causes = [line for group in _by_cause(facts) for line in _advice(group)]
     causes += [
-        f"see what {fact.pod} waits for: `kubectl -n {fact.namespace} describe pod/{fact.pod}`, and "
-        f"`pvc/data-{fact.pod}` where it has a volume"
+        f"find out why {fact.pod} is Pending: `kubectl -n {fact.namespace} describe pod/{fact.pod}`, and "
+        f"`pvc/data-{fact.pod}` if it has a volume"
         for fact in [candidate for candidate in facts if _pending_without_reason(candidate)][:1]
     ]
     # A container that restarted after an OOM kill has no current reason, but is likely to be killed again.
@@ -96,7 +96,7 @@ def logs_to_read(facts: Sequence[PodFacts], outcomes: Mapping[Member, object]) -
         fact for fact, outcome in with_outcome if isinstance(outcome, Unreachable) and outcome.why is Why.NOT_LISTENING
     ]
     return [
-        f"see why: `kubectl -n {pod.namespace} logs {pod.pod} -c "
+        f"check the log: `kubectl -n {pod.namespace} logs {pod.pod} -c "
         f"{SENTINEL_CONTAINER if _is_sentinel(pod) else SERVER_CONTAINER}`"
         for pod in not_listening[:_CAUSES_SHOWN]
     ]
@@ -113,48 +113,48 @@ def why_silent(fact: PodFacts, outcome: object) -> str:
     return f"Pod is {fact.phase}"
 
 
-def _advice(same: Sequence[PodFacts]) -> Iterator[str]:
-    fact = same[0]
+def _advice(group: Sequence[PodFacts]) -> Iterator[str]:
+    fact = group[0]
     if fact.reason in _IMAGE_REASONS:
         setting = f"{_image_setting(fact)}: {fact.image}" if fact.image else _image_setting(fact)
-        yield f"check {setting} (its name, its tag, and that the nodes reach the registry)"
+        yield f"check {setting} (the name, the tag, and that the nodes can reach the registry)"
     elif fact.reason == NODE_LOST:
-        for node in sorted({pod.node for pod in same}):
-            yield f"bring node {node} back; where it is gone for good, `kubectl delete node {node}` frees its Pods"
+        for node in sorted({pod.node for pod in group}):
+            yield f"restore node {node}; if it is permanently lost, `kubectl delete node {node}` releases its Pods"
     elif fact.reason in (SCALED_DOWN, NO_WORKLOAD):
         yield from _statefulset_advice(fact)
     elif fact.reason == NOT_SELECTED:
-        labels, pods = " ".join(fact.lacks), " ".join(pod.pod for pod in same)
+        labels, pods = " ".join(fact.lacks), " ".join(pod.pod for pod in group)
         command = f"kubectl -n {fact.namespace} label --overwrite pod {pods} {labels}"
-        yield f"put that back: `{command}`; `pulumi up` does it, too, where it may `patch` Pods"
+        yield f"restore the labels: `{command}`; `pulumi up` also does this if it may `patch` Pods"
     elif fact.reason == "PodUnschedulable":
         yield from _scheduling_advice(fact)
     elif fact.reason == "CreateContainerConfigError":
-        yield "make what is named here (a Secret, a ConfigMap, a key of it)"
+        yield "create the missing Secret, ConfigMap or key"
     elif fact.reason == "FailedCreate" and "exceeded quota" in fact.message:
-        yield f"raise the quota (`kubectl -n {fact.namespace} describe quota`), or declare less"
+        yield f"raise the quota (`kubectl -n {fact.namespace} describe quota`), or lower `resources`"
     elif fact.reason == TERMINATING:
-        yield from _termination_advice(same)
+        yield from _termination_advice(group)
     elif fact.reason in _CRASH_REASONS:
         yield _crash_advice(fact)
 
 
 def _statefulset_advice(fact: PodFacts) -> Iterator[str]:
     """Yield advice for a StatefulSet that was scaled down or deleted outside Pulumi."""
-    yield "run `pulumi up --refresh`: it puts back what is declared"
+    yield "run `pulumi up --refresh` to restore the StatefulSet"
     if fact.orphaned:
-        yield "leave the Pods that are still there as they are: they are taken up again, with their data"
+        yield "do not delete the orphaned Pods: the StatefulSet adopts them with their data"
     elif fact.reason == NO_WORKLOAD and not _is_sentinel(fact):
-        yield "what had no volumes comes back empty, which takes `allowDataLoss: true` where no copy is left"
+        yield "Pods without volumes restart empty, which requires `allowDataLoss: true` if no copy of the data is left"
 
 
-def _termination_advice(same: Sequence[PodFacts]) -> Iterator[str]:
+def _termination_advice(group: Sequence[PodFacts]) -> Iterator[str]:
     """Yield advice for the first Pod that is stuck terminating. Pods that are not overdue need none."""
-    for fact in [pod for pod in same if pod.overdue][:1]:
+    for fact in [pod for pod in group if pod.overdue][:1]:
         kubectl = f"`kubectl -n {fact.namespace}"
         yield (
-            f"see what keeps it from ending: {kubectl} describe pod {fact.pod}`; once its server surely doesn't run "
-            f"any more, {kubectl} delete pod --force {fact.pod}` makes room for a new one"
+            f"find out why the Pod is stuck terminating: {kubectl} describe pod {fact.pod}`; once you are sure that "
+            f"its server has stopped, run {kubectl} delete pod --force {fact.pod}`"
         )
 
 
@@ -163,16 +163,16 @@ def _crash_advice(fact: PodFacts) -> str:
         # The log of an OOM-killed container ends abruptly and does not show the cause.
         return _memory_advice(fact)
     container = f" -c {fact.container}" if fact.container else ""
-    return f"see why: `kubectl -n {fact.namespace} logs {fact.pod}{container} --previous`"
+    return f"check the log: `kubectl -n {fact.namespace} logs {fact.pod}{container} --previous`"
 
 
 def _memory_advice(fact: PodFacts) -> str:
     """Return the advice for an OOM-killed container."""
     if _is_sentinel(fact):
-        return "declare more memory under the Sentinels' `resources.limits`"
+        return "raise the memory limit in the Sentinels' `resources.limits`"
     if fact.container not in ("", SERVER_CONTAINER):
-        return "declare more memory under `agent.resources.limits`"
-    return "declare more memory under `resources.limits`, or a smaller `config.maxmemory`"
+        return "raise the memory limit in `agent.resources.limits`"
+    return "raise the memory limit in `resources.limits`, or lower `config.maxmemory`"
 
 
 def _scheduling_advice(fact: PodFacts) -> Iterator[str]:
@@ -181,18 +181,18 @@ def _scheduling_advice(fact: PodFacts) -> Iterator[str]:
     if lacks_volume:
         scope = "the Sentinels' " if _is_sentinel(fact) else ""
         yield (
-            f"name a storage class that the cluster has under {scope}`persistence.storageClassName` (without it the "
-            "cluster needs a default one), and a `persistence.size` that it can give; "
-            f"`kubectl -n {fact.namespace} describe pvc` says why there is no volume"
+            f"set {scope}`persistence.storageClassName` to an existing StorageClass (required if there is no default "
+            "one), and `persistence.size` to a size that it can provision; "
+            f"`kubectl -n {fact.namespace} describe pvc` shows why the PVC is unbound"
         )
     is_elsewhere = _VOLUME_ELSEWHERE.search(fact.message) is not None
     if is_elsewhere:
         yield (
-            "bring back a node in the zone where its volume is, or the very node that has it: `kubectl describe pv` "
-            "says which, under Node Affinity; no other can mount it"
+            "restore a node that can mount the volume: `kubectl describe pv` shows the required zone or node under "
+            "Node Affinity"
         )
     if not (lacks_volume or is_elsewhere) or "Insufficient" in fact.message:
-        yield "make room on the nodes, or declare smaller `resources`"
+        yield "add node capacity, or lower `resources`"
 
 
 def _image_setting(fact: PodFacts) -> str:
@@ -220,10 +220,10 @@ def _cause(fact: PodFacts) -> tuple[str, ...]:
     return (fact.reason, fact.container, _VARIABLE_PARTS.sub("", fact.message))
 
 
-def _describe_group(same: Sequence[PodFacts]) -> str:
+def _describe_group(group: Sequence[PodFacts]) -> str:
     # Prefer the registry's error message to the uninformative one of ImagePullBackOff.
-    representative = next((fact for fact in same if fact.reason != "ImagePullBackOff"), same[0])
-    return f"{_names(same)}: {representative.reason}{f' ({representative.message})' if representative.message else ''}"
+    representative = next((fact for fact in group if fact.reason != "ImagePullBackOff"), group[0])
+    return f"{_names(group)}: {representative.reason}{f' ({representative.message})' if representative.message else ''}"
 
 
 def _names(facts: Sequence[PodFacts]) -> str:
@@ -245,8 +245,11 @@ def _condition(kind: str, failing: Sequence[PodFacts], fallback: str) -> Conditi
 def paused_condition(running: Sequence[str]) -> Condition:
     """Return the Paused condition, which is true if `running` (see `discovery.running_pods`) is empty."""
     if not running:
-        return Condition("Paused", Status.TRUE, "NoPods", "all Pods are stopped; their volumes stay")
+        return Condition("Paused", Status.TRUE, "NoPods", "all Pods are stopped; their volumes are retained")
     more = f" and {len(running) - _NAMES_SHOWN} more" if len(running) > _NAMES_SHOWN else ""
     return Condition(
-        "Paused", Status.FALSE, "PodsRun", f"declared, but not done: {', '.join(running[:_NAMES_SHOWN])}{more}"
+        "Paused",
+        Status.FALSE,
+        "PodsRun",
+        f"the instance is set to paused, but these Pods have not stopped: {', '.join(running[:_NAMES_SHOWN])}{more}",
     )

@@ -140,8 +140,8 @@ def facts_of(member: Member, pod: Object, workload: Object | None) -> PodFacts:
     reason, message = problem.reason, problem.message
     if terminating(pod):
         reason = TERMINATING
-    if _is_lost(pod, conditions):
-        reason, message = NODE_LOST, f"node {node} doesn't answer"
+    if _is_on_lost_node(pod, conditions):
+        reason, message = NODE_LOST, f"node {node} is unreachable"
     return PodFacts(
         member=member,
         pod=str(metadata["name"]),
@@ -224,7 +224,7 @@ def _lost_nodes(nodes: Iterable[Object]) -> Iterable[tuple[str, str]]:
             )
 
 
-def _is_lost(pod: Object, conditions: Mapping[Any, Any]) -> bool:
+def _is_on_lost_node(pod: Object, conditions: Mapping[Any, Any]) -> bool:
     """Infer from the Pod alone whether its node has stopped reporting.
 
     The node controller then sets the Pod's `Ready` condition to False and leaves the rest unchanged. A kubelet never
@@ -236,13 +236,13 @@ def _is_lost(pod: Object, conditions: Mapping[Any, Any]) -> bool:
     return ready.get("status") == "False" and containers.get("status") == "True"
 
 
-def _scaled_down(workload: Object, member: Member, declared: Sequence[Member]) -> str:
+def _scaled_down(workload: Object, member: Member, desired_members: Sequence[Member]) -> str:
     replicas = (workload.get("spec") or {}).get("replicas")
     if replicas is None or member.ordinal < int(replicas):
         return ""
-    desired = sum(other.shard == member.shard for other in declared)
+    desired = sum(other.shard == member.shard for other in desired_members)
     pods = so_many(int(replicas), "Pod")
-    return f"StatefulSet {workload['metadata']['name']} asks for {pods} instead of {desired}"
+    return f"StatefulSet {workload['metadata']['name']} is scaled to {pods} instead of {desired}"
 
 
 def _image_of(pod: Object, container: str) -> str:
@@ -257,8 +257,8 @@ class _MissingPods:
 
     api: Api
     namespace: str
-    declared: Sequence[Member]
-    _refused: dict[str, str] = field(default_factory=dict[str, str])
+    desired_members: Sequence[Member]
+    _creation_errors: dict[str, str] = field(default_factory=dict[str, str])
 
     def state_of(self, member: Member, name: str, workload: Object | None) -> PodFacts:
         """Return the facts of a missing Pod. `workload` is the StatefulSet `name`, or None if that does not exist."""
@@ -266,14 +266,14 @@ class _MissingPods:
         absent = PodFacts(member, pod, "Absent", namespace=self.namespace)
         if workload is None:
             return replace(absent, reason=NO_WORKLOAD, message=f"StatefulSet {name} does not exist")
-        if scaled_down := _scaled_down(workload, member, self.declared):
+        if scaled_down := _scaled_down(workload, member, self.desired_members):
             return replace(absent, reason=SCALED_DOWN, message=scaled_down)
         if lacks := _missing_labels(self.api, self.namespace, pod, workload):
-            message = f"lacks {' '.join(lacks)}, by which its StatefulSet selects it"
+            message = f"the Pod lacks its StatefulSet's selector labels {' '.join(lacks)}"
             return replace(absent, reason=NOT_SELECTED, message=message, lacks=lacks)
-        if name not in self._refused:
-            self._refused[name] = _creation_error(self.api, self.namespace, name)
-        error = self._refused[name]
+        if name not in self._creation_errors:
+            self._creation_errors[name] = _creation_error(self.api, self.namespace, name)
+        error = self._creation_errors[name]
         return replace(absent, reason="FailedCreate" if error else "", message=error)
 
 
@@ -350,11 +350,13 @@ def _find_problem(status: Object, conditions: Mapping[Any, Any], containers: Seq
             if not last:
                 return _PodProblem(str(waiting["reason"]), message, name)
             out_of_memory = last.get("reason") == OUT_OF_MEMORY
-            return _PodProblem(str(waiting["reason"]), f"{message}; {_ended(last)}", name, out_of_memory=out_of_memory)
+            return _PodProblem(
+                str(waiting["reason"]), f"{message}; {_describe_exit(last)}", name, out_of_memory=out_of_memory
+            )
         terminated = state.get("terminated")
         if terminated and int(terminated.get("exitCode") or 0) != 0:
             reason = str(terminated.get("reason") or "Error")
-            return _PodProblem(reason, _ended(terminated), name, out_of_memory=reason == OUT_OF_MEMORY)
+            return _PodProblem(reason, _describe_exit(terminated), name, out_of_memory=reason == OUT_OF_MEMORY)
     if status.get("phase") == "Failed":
         return _PodProblem(str(status.get("reason") or "Failed"), _one_line(status.get("message")))
     return next(
@@ -386,7 +388,7 @@ def last_words(log: str) -> str:
     return _one_line(_LOG_PREFIX.sub("", lines[-1])) if lines else ""
 
 
-def _ended(terminated: Object) -> str:
+def _describe_exit(terminated: Object) -> str:
     message = last_words(str(terminated.get("message") or ""))
     exit_status = f"exited with {terminated.get('exitCode')} {terminated.get('reason', '')}".rstrip()
     return f"{exit_status}: {message}" if message else exit_status
@@ -481,7 +483,7 @@ def with_orphans(api: Api, namespace: str, instance: str, facts: Sequence[PodFac
         else set[str]()
     )
     return [
-        replace(fact, orphaned=True, message=f"{fact.message}; the Pod is still there, and isn't asked without it")
+        replace(fact, orphaned=True, message=f"{fact.message}; the Pod is orphaned and is not queried")
         if fact.pod in orphaned
         else fact
         for fact in facts

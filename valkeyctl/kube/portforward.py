@@ -84,7 +84,7 @@ class Tunnel:
     def sendall(self, data: bytes) -> None:
         """Send all of `data`. Raises TimeoutError or TunnelError."""
         if self._ended:
-            raise TunnelClosed(f"{_ERROR_PREFIX}: closed by the other side")
+            raise TunnelClosed(f"{_ERROR_PREFIX}: connection closed by peer")
         view = memoryview(data)
         for start in range(0, len(view), _CHUNK):
             self._translate_errors(self._websocket.send_binary, b"\x00" + bytes(view[start : start + _CHUNK]))
@@ -133,15 +133,15 @@ class Tunnel:
             raise _kubelet_error(body)
         return True
 
-    def _translate_errors(self, act: Callable[..., Any], *arguments: Any) -> Any:
+    def _translate_errors(self, operation: Callable[..., Any], *arguments: Any) -> Any:
         import websocket  # noqa: PLC0415
 
         try:
-            return act(*arguments)
+            return operation(*arguments)
         except websocket.WebSocketTimeoutException as error:
-            raise TimeoutError(f"{_ERROR_PREFIX}: no answer in time") from error
+            raise TimeoutError(f"{_ERROR_PREFIX}: timed out") from error
         except websocket.WebSocketConnectionClosedException:
-            raise TunnelClosed(f"{_ERROR_PREFIX}: closed by the other side") from None
+            raise TunnelClosed(f"{_ERROR_PREFIX}: connection closed by peer") from None
         except websocket.WebSocketException as error:
             raise TunnelError(f"{_ERROR_PREFIX}: {error}") from error
 
@@ -187,10 +187,10 @@ class TlsStream:
         """Close the underlying stream."""
         self._stream.close()
 
-    def _drive(self, act: Callable[[], Any]) -> Any:
+    def _drive(self, operation: Callable[[], Any]) -> Any:
         while True:
             try:
-                result = act()
+                result = operation()
             except ssl.SSLWantReadError:
                 self._flush()
                 received = self._stream.recv(64 * 1024)
@@ -239,14 +239,14 @@ def open_tunnel(api: Api, namespace: str, pod: str, port: int, timeout_s: float)
     try:
         connection.connect(f"{scheme}://{server.netloc}{path}", **options)
     except websocket.WebSocketTimeoutException as error:
-        raise TimeoutError(f"{_ERROR_PREFIX}: no answer in {timeout_s:.1f} s") from error
+        raise TimeoutError(f"{_ERROR_PREFIX}: timed out after {timeout_s:.1f} s") from error
     except websocket.WebSocketBadStatusException as error:
         raise TunnelError(f"{_ERROR_PREFIX}: {_describe_rejection(error)}") from error
     except websocket.WebSocketException as error:
         raise TunnelError(f"{_ERROR_PREFIX}: {error}") from error
     except ConnectionRefusedError as error:
         # Callers would take a ConnectionRefusedError to mean that the Valkey server is not listening.
-        raise TunnelError(f"{_ERROR_PREFIX}: the API server can't be reached: {error.strerror}") from error
+        raise TunnelError(f"{_ERROR_PREFIX}: the API server cannot be reached: {error.strerror}") from error
     return Tunnel(connection)
 
 
@@ -255,10 +255,10 @@ def _describe_rejection(error: Any) -> str:
     body: object = getattr(error, "resp_body", b"") or b""
     text = _message(body) if isinstance(body, bytes) else str(body)
     if status == 404:
-        return "the Pod is gone"
+        return "the Pod does not exist"
     if status in (401, 403):
-        return f"not allowed (needs create on pods/portforward): {text}"
-    return f"the API server answered {status}: {text}"
+        return f"forbidden (requires create on pods/portforward): {text}"
+    return f"the API server returned {status}: {text}"
 
 
 def _message(body: bytes) -> str:
@@ -273,7 +273,7 @@ def _kubelet_error(body: bytes) -> TunnelError:
     """Translate the kubelet's port-forward error. An unrecognized cause is passed through."""
     text = body.decode(errors="replace").strip()
     if "connection refused" in text.lower():
-        return TunnelRefused(f"{_ERROR_PREFIX}: nobody listens there")
+        return TunnelRefused(f"{_ERROR_PREFIX}: connection refused")
     if _STOPPED.search(text):
         return TunnelError(f"{_ERROR_PREFIX}: the Pod has stopped")
     return TunnelError(f"{_ERROR_PREFIX}: {_KUBELET_PREFIX.sub('', text)}")
@@ -299,14 +299,14 @@ class ForwardDialer:
     def dial(self, endpoint: Endpoint, timeout_s: float) -> valkey.Valkey:
         """Return a Valkey client that connects through a port-forward. See the data plane's `Dialer`."""
 
-        def opened() -> Stream:
+        def open_stream() -> Stream:
             stream: Stream = open_tunnel(self.api, self.namespace, endpoint.pod, endpoint.port, timeout_s)
             tls = self.credentials.tls
             return stream if tls is None else TlsStream(stream, tls, endpoint.host)
 
         # valkey-py is typed for a real socket, but uses only the methods of `Stream`.
         return client_over(
-            cast("Callable[[], socket.socket]", opened),
+            cast("Callable[[], socket.socket]", open_stream),
             endpoint=endpoint,
             credentials=self.credentials,
             timeout_s=timeout_s,
@@ -319,4 +319,4 @@ def dialer_for(transport: str, api: Api, namespace: str, credentials: Credential
         return ForwardDialer(api, namespace, credentials)
     if transport == DIRECT:
         return DirectDialer(credentials)
-    raise KubeconfigError(f"transport '{transport}' is not known; use {PORT_FORWARD} or {DIRECT}")
+    raise KubeconfigError(f"unknown transport '{transport}'", remedy=f"Set `transport` to {PORT_FORWARD} or {DIRECT}.")

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 API_VERSION = "coordination.k8s.io/v1"
 #: The former holder, while it may still accept writes. Only its server may promote the new holder.
 FROM_ANNOTATION = "valkeyctl/primary-from"
-#: The ordinals of the members that may acquire the Lease after it expires. Failsafe mode needs a promise from each.
+#: The ordinals of the members that may acquire the Lease after it expires. Failsafe mode needs a reply from each.
 CANDIDATES_ANNOTATION = "valkeyctl/primary-candidates"
 #: A switchover request: the target Pod, or `any` for any other member. Removed when the holder changes.
 WISH_ANNOTATION = "valkeyctl/primary-wish"
@@ -180,76 +180,76 @@ def path_of_primacy(namespace: str, instance: str | None = None) -> str:
     return path_of(API_VERSION, "leases", namespace, instance and primary_lease_name(instance))
 
 
-def parse_primacy(known: Object, instance: str) -> PrimaryLease:
+def parse_primacy(body: Object, instance: str) -> PrimaryLease:
     """Parse a Lease object. Unrecognized identities and annotations are treated as absent."""
-    metadata, spec = known.get("metadata") or {}, known.get("spec") or {}
-    annotated = metadata.get("annotations") or {}
-    requested = str(annotated.get(WISH_ANNOTATION) or "")
-    ordinals = str(annotated.get(CANDIDATES_ANNOTATION) or "").split(",")
+    metadata, spec = body.get("metadata") or {}, body.get("spec") or {}
+    annotations = metadata.get("annotations") or {}
+    requested = str(annotations.get(WISH_ANNOTATION) or "")
+    ordinals = str(annotations.get(CANDIDATES_ANNOTATION) or "").split(",")
     return PrimaryLease(
         instance=instance,
         holder=_parse_identity(str(spec.get("holderIdentity") or ""), instance),
-        yielding=_parse_identity(str(annotated.get(FROM_ANNOTATION) or ""), instance),
+        yielding=_parse_identity(str(annotations.get(FROM_ANNOTATION) or ""), instance),
         candidates=frozenset(Member(0, int(candidate)) for candidate in ordinals if candidate.isdigit()),
         wish=member_of_host(instance, requested),
         wishes_any=requested == ANY,
-        given_up=member_of_host(instance, str(annotated.get(GIVEN_UP_ANNOTATION) or "")),
-        served_by=member_of_host(instance, str(annotated.get(SERVED_ANNOTATION) or "")),
-        unreached_by=_parse_identity(str(annotated.get(UNREACHED_ANNOTATION) or ""), instance),
+        given_up=member_of_host(instance, str(annotations.get(GIVEN_UP_ANNOTATION) or "")),
+        served_by=member_of_host(instance, str(annotations.get(SERVED_ANNOTATION) or "")),
+        unreached_by=_parse_identity(str(annotations.get(UNREACHED_ANNOTATION) or ""), instance),
         duration_s=int(spec.get("leaseDurationSeconds") or DEFAULT_DURATION_S),
         version=str(metadata.get("resourceVersion") or ""),
         transitions=int(spec.get("leaseTransitions") or 0),
-        body=known,
+        body=body,
     )
 
 
 def handed_to(
     lease: PrimaryLease,
-    seat: HolderIdentity,
+    holder: HolderIdentity,
     *,
     candidates: Iterable[Member],
     yielding: HolderIdentity | None = None,
     duration_s: int | None = None,
     serves: bool = False,
 ) -> Object:
-    """Return the Lease object with `seat` as its holder, renewed now. Sends no request.
+    """Return the Lease object with `holder` as its holder, renewed now. Sends no request.
 
     `candidates` and `yielding` are as in `PrimaryLease`. `serves` means that the holder is acting as the primary. A
     switchover request is kept until another member becomes the holder. Consent to data loss is kept until a holder
     serves, because the election of the primary depends on it.
     """
     previous = lease.holder
-    member_changed = previous is None or previous.member != seat.member
-    annotated = dict((lease.body.get("metadata") or {}).get("annotations") or {})
+    member_changed = previous is None or previous.member != holder.member
+    annotations = dict((lease.body.get("metadata") or {}).get("annotations") or {})
     for name, value in (
         (FROM_ANNOTATION, yielding.identity(lease.instance) if yielding else None),
         (CANDIDATES_ANNOTATION, ",".join(str(candidate.ordinal) for candidate in sorted(candidates))),
-        (WISH_ANNOTATION, None if member_changed else annotated.get(WISH_ANNOTATION)),
-        (GIVEN_UP_ANNOTATION, None if serves else annotated.get(GIVEN_UP_ANNOTATION)),
-        (SERVED_ANNOTATION, pod_name(lease.instance, seat.member) if serves else annotated.get(SERVED_ANNOTATION)),
+        (WISH_ANNOTATION, None if member_changed else annotations.get(WISH_ANNOTATION)),
+        (GIVEN_UP_ANNOTATION, None if serves else annotations.get(GIVEN_UP_ANNOTATION)),
+        (SERVED_ANNOTATION, pod_name(lease.instance, holder.member) if serves else annotations.get(SERVED_ANNOTATION)),
         (UNREACHED_ANNOTATION, None),
     ):
         if value is None:
-            annotated.pop(name, None)
+            annotations.pop(name, None)
         else:
-            annotated[name] = value
+            annotations[name] = value
     spec = dict(lease.body.get("spec") or {})
     now = datetime.datetime.now(tz=datetime.UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
     spec |= {
-        "holderIdentity": seat.identity(lease.instance),
+        "holderIdentity": holder.identity(lease.instance),
         "leaseDurationSeconds": duration_s or lease.duration_s,
         "renewTime": now,
-        "acquireTime": now if previous != seat else spec.get("acquireTime") or now,
+        "acquireTime": now if previous != holder else spec.get("acquireTime") or now,
         "leaseTransitions": lease.transitions + member_changed,
     }
-    return {**lease.body, "metadata": {**lease.body.get("metadata", {}), "annotations": annotated}, "spec": spec}
+    return {**lease.body, "metadata": {**lease.body.get("metadata", {}), "annotations": annotations}, "spec": spec}
 
 
 def reported(lease: PrimaryLease, by: HolderIdentity) -> Object:
     """Return the Lease object, with the same holder, annotated to show that replica `by` cannot reach that holder."""
     metadata = dict(lease.body.get("metadata") or {})
-    annotated = {**(metadata.get("annotations") or {}), UNREACHED_ANNOTATION: by.identity(lease.instance)}
-    return {**lease.body, "metadata": {**metadata, "annotations": annotated}}
+    annotations = {**(metadata.get("annotations") or {}), UNREACHED_ANNOTATION: by.identity(lease.instance)}
+    return {**lease.body, "metadata": {**metadata, "annotations": annotations}}
 
 
 def _parse_identity(identity: str, instance: str) -> HolderIdentity | None:

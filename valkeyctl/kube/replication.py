@@ -55,9 +55,9 @@ def watch_in_status(watch: SentinelConfig | None, namespace: str, instance: str)
     is_own = (watch.name, watch.namespace) == (monitored_name(instance, namespace), namespace)
     if not is_own or secrets - {watch.set_name}:
         raise StatusNotBelieved(
-            f"the ConfigMap {status_name(instance)} names Sentinels, or a Secret for them, that aren't the instance's",
+            f"ConfigMap {status_name(instance)} references Sentinels or a Secret that do not belong to the instance",
             where=instance,
-            remedy="Find out who has changed it, and delete it: `pulumi up` writes it anew.",
+            remedy="Find out who modified the ConfigMap, then delete it. `pulumi up` recreates it.",
         )
     return watch
 
@@ -239,20 +239,25 @@ def wanted_endpoints(spec: ReplicationSpec, view: ReplicationView, endpoints: Ma
     return wanted(endpoints[primary.member], [endpoints[member] for member in in_sync])
 
 
-def endpoints_condition(api: Api, namespace: str, instance: str, what: Wanted) -> Condition:
-    """Return the condition that compares the EndpointSlices with `what`. Raises KubeError if a request fails."""
-    if what.rw is None:
-        return Condition(ENDPOINTS, Status.UNKNOWN, "NoPrimary", "it isn't known who the primary is")
+def endpoints_condition(api: Api, namespace: str, instance: str, desired: Wanted) -> Condition:
+    """Return the condition that compares the EndpointSlices with `desired`. Raises KubeError if a request fails."""
+    if desired.rw is None:
+        return Condition(ENDPOINTS, Status.UNKNOWN, "NoPrimary", "the primary is unknown")
     problems: list[str] = []
-    for name, endpoints in ((primary_service_name(instance), what.rw), (replicas_service_name(instance), what.ro)):
+    for name, endpoints in (
+        (primary_service_name(instance), desired.rw),
+        (replicas_service_name(instance), desired.ro),
+    ):
         endpoint_slice = api.find(slice_path(namespace, name))
         if endpoint_slice is None:
             problems.append(f"{name} has no EndpointSlice")
         elif filled(endpoint_slice, endpoints or ()) is not None:
-            problems.append(f"{name} doesn't lead to {', '.join(str(endpoint.member) for endpoint in endpoints or ())}")
+            problems.append(
+                f"{name} does not point to {', '.join(str(endpoint.member) for endpoint in endpoints or ())}"
+            )
     if problems:
-        return Condition(ENDPOINTS, Status.FALSE, "NotAsSeen", "; ".join(problems))
-    return Condition(ENDPOINTS, Status.TRUE, "AsSeen")
+        return Condition(ENDPOINTS, Status.FALSE, "EndpointsOutdated", "; ".join(problems))
+    return Condition(ENDPOINTS, Status.TRUE, "EndpointsCurrent")
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -270,7 +275,7 @@ class EndpointUpdater:
     namespace: str
     instance: str
     tell: Callable[[str], None]
-    _led: Wanted | None = None
+    _written: Wanted | None = None
 
     def follow(self, spec: ReplicationSpec, view: ReplicationView) -> None:
         """Write the EndpointSlices if the desired endpoints have changed. The next call retries a failed write.
@@ -282,13 +287,13 @@ class EndpointUpdater:
         if primary_known and settled_primary(ReplicationState(spec, view)) is None:
             return
         desired = wanted_endpoints(spec, view, {member: node.endpoint for member, node in view.nodes.items()})
-        if desired == self._led:
+        if desired == self._written:
             return
         try:
             for line in write_endpoints(self.api, self.namespace, self.instance, desired):
-                self.tell(f"clients go to {line}")
-            self._led = desired
+                self.tell(f"updated EndpointSlice {line}")
+            self._written = desired
         except ApiConflict:
             pass  # A concurrent write. The next observation determines the endpoints again.
         except KubeError as error:
-            self.tell(f"clients can't be led: {error}")
+            self.tell(f"cannot update the EndpointSlices: {error}")

@@ -19,7 +19,7 @@ LENGTH = 32
 ALPHABET = string.ascii_letters + string.digits
 _ATTEMPTS = 5
 _GENERATED_REMEDY = (
-    "`pulumi up` makes it anew; where servers still run with the lost one, it says how to put that back."
+    "Run `pulumi up` to generate a new password. If servers still use the lost one, it prints how to restore it."
 )
 
 
@@ -67,7 +67,7 @@ def _read_keys(api: Api, namespace: str, name: str, keys: Sequence[str], hint: s
     """Read the decoded values of `keys` from one Secret."""
     secret = api.find(path_of("v1", "secrets", namespace, name))
     if secret is None:
-        raise SecretMissing(f"namespace {namespace} has no Secret '{name}'", where=hint, remedy="Create it first.")
+        raise SecretMissing(f"namespace {namespace} has no Secret '{name}'", where=hint, remedy="Create the Secret.")
     data: dict[str, str] = secret.get("data") or {}
     return [_decode_key(data, key, f"Secret '{name}' in namespace {namespace}", hint) for key in keys]
 
@@ -76,16 +76,16 @@ def _decode_key(data: Mapping[str, str], key: str, secret: str, hint: str) -> st
     if key not in data:
         listed = ", ".join(sorted(data)) or "none"
         raise SecretMissing(
-            f"{secret} has no key '{key}'; its keys: {listed}",
+            f"{secret} has no key '{key}'; available keys: {listed}",
             where=hint,
-            remedy="Name one of its keys, or add this one.",
+            remedy="Reference an existing key, or add this key to the Secret.",
         )
     try:
         text = base64.b64decode(data[key], validate=True).decode()
     except (binascii.Error, UnicodeDecodeError) as error:
         raise SecretMissing(f"key '{key}' of {secret} is not UTF-8 text", where=hint) from error
     if not text:
-        raise SecretMissing(f"key '{key}' of {secret} is empty", where=hint, remedy="Put it there.")
+        raise SecretMissing(f"key '{key}' of {secret} is empty", where=hint, remedy="Set a value for the key.")
     return text
 
 
@@ -187,13 +187,13 @@ def ensure_password(
             return
 
 
-def refuse_foreign_secret(known: Object, *owners: str) -> None:
+def refuse_foreign_secret(secret: Object, *owners: str) -> None:
     """Raise OwnedByOthers unless the Secret's owner annotation is one of `owners`."""
-    owner = str((known["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or "")
+    owner = str((secret["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or "")
     if owner not in owners:
         raise OwnedByOthers(
-            f"Secret '{known['metadata']['name']}' exists and " + (f"belongs to {owner}" if owner else "has no owner"),
-            remedy="To use a Secret of your own, name it under auth.passwordSecret; otherwise delete it.",
+            f"Secret '{secret['metadata']['name']}' exists and " + (f"belongs to {owner}" if owner else "has no owner"),
+            remedy="To use your own Secret, reference it in `auth.passwordSecret`. Otherwise delete it.",
         )
 
 
@@ -244,7 +244,7 @@ def _refuse_if_servers_run(api: Api, namespace: str, name: str, *, key: str, own
     running = running_servers(api, namespace, instance)
     if running:
         raise SecretMissing(
-            f"Secret '{name}' in namespace {namespace} has no key '{key}', and {len(running)} servers run with a "
-            "password; a new one would lock everybody out",
-            remedy=f"Put theirs into it from a running Pod:\n{copying(namespace, running, name, key, owner=owner)}",
+            f"Secret '{name}' in namespace {namespace} has no key '{key}'",
+            cause=f"{len(running)} servers are running with a password, and a new one would lock out all clients",
+            remedy=f"Restore the password from a running Pod:\n{copying(namespace, running, name, key, owner=owner)}",
         )

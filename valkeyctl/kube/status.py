@@ -44,7 +44,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class FailureDetails:
-    """Facts about `InstanceStatus.failure`, so that no reader has to parse that message.
+    """Details of `InstanceStatus.failure`, so that no reader has to parse that message.
 
     `by_agent` is true if an agent's reconcile failed, and false if `pulumi up` did. `pod_problems` are the lines about
     Pods that the message includes, and `summary` is the message without them.
@@ -130,7 +130,7 @@ def ensure_status(
 
     `remembered` is the data of an earlier status, with which a newly created ConfigMap is initialized.
     """
-    _upsert(api, namespace, instance, owner, {}, architecture=architecture, begin=remembered)
+    _upsert(api, namespace, instance, owner, {}, architecture=architecture, initial=remembered)
 
 
 def write_seen(api: Api, namespace: str, instance: str, status: InstanceStatus) -> None:
@@ -217,9 +217,9 @@ def render_status(status: InstanceStatus) -> dict[str, str | None]:
     }
 
 
-def parse_status(known: Object) -> InstanceStatus:
+def parse_status(config_map: Object) -> InstanceStatus:
     """Parse a status ConfigMap. A key that is missing or invalid gets its default value."""
-    data: dict[str, str] = known.get("data") or {}
+    data: dict[str, str] = config_map.get("data") or {}
     return InstanceStatus(
         phase=data.get("phase", ""),
         conditions=_load(data, "conditions", tuple[Condition, ...]) or (),
@@ -239,7 +239,7 @@ def parse_status(known: Object) -> InstanceStatus:
         declared=_load(data, "declared", DesiredState),
         observed_at=data.get("observedAt", ""),
         observer=data.get("observer", ""),
-        owner=str((known["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or ""),
+        owner=str((config_map["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or ""),
     )
 
 
@@ -263,16 +263,16 @@ def _upsert(
     data: Mapping[str, str | None],
     *,
     architecture: str | None = None,
-    begin: Mapping[str, str] | None = None,
+    initial: Mapping[str, str] | None = None,
 ) -> None:
-    """Merge `data` into the status ConfigMap, or create it from `begin` and `data` if it does not exist.
+    """Merge `data` into the status ConfigMap, or create it from `initial` and `data` if it does not exist.
 
     If `architecture` is None, the component label is left unchanged.
     """
     labels = instance_labels(instance, architecture or CLUSTER)
     if architecture is None:
         labels.pop(COMPONENT_LABEL)
-    upsert_config_map(api, namespace, status_name(instance), owner, labels=labels, data=data, initial=begin)
+    upsert_config_map(api, namespace, status_name(instance), owner, labels=labels, data=data, initial=initial)
 
 
 def _load(data: Mapping[str, str], key: str, kind: type[T]) -> T | None:
@@ -306,7 +306,7 @@ NORMAL, WARNING = "Normal", "Warning"
 #: The limit on step Events per `Recorder`. Without it, a cluster of 128 shards would flood the namespace.
 MAX_EVENTS = 64
 #: Up to this many shards, a phase is recorded on every StatefulSet. Above it, only on the first.
-MAX_TOLD_EACH = 12
+MAX_SHARDS_WITH_PHASE_EVENTS = 12
 
 
 @dataclass
@@ -326,24 +326,24 @@ class Recorder:
     create_only: bool = False
     written: int = 0
     failed: str = ""
-    _known: dict[str, Object] = field(default_factory=dict[str, "Object"])
+    _by_name: dict[str, Object] = field(default_factory=dict[str, "Object"])
 
     def __post_init__(self) -> None:
-        self._known = {str(workload["metadata"]["name"]): workload for workload in self.workloads}
+        self._by_name = {str(workload["metadata"]["name"]): workload for workload in self.workloads}
 
     def step(self, message: str, shards: Collection[int] = ()) -> None:
         """Record an applied step on the StatefulSets of the two lowest `shards`, or of shard 0 if there are none."""
-        self._tell(sorted(shards)[:2] or [0], NORMAL, "TopologyChanged", message)
+        self._record(sorted(shards)[:2] or [0], NORMAL, "TopologyChanged", message)
 
     def phase(self, phase: str, message: str, *, bad: bool) -> None:
         """Record that a phase was reached, as a Warning if `bad` is true."""
-        shards = range(len(self._known)) if len(self._known) <= MAX_TOLD_EACH else range(1)
+        shards = range(len(self._by_name)) if len(self._by_name) <= MAX_SHARDS_WITH_PHASE_EVENTS else range(1)
         # The final outcome is exempt from `MAX_EVENTS`.
-        self._tell(shards, WARNING if bad else NORMAL, phase, message, always=True)
+        self._record(shards, WARNING if bad else NORMAL, phase, message, always=True)
 
-    def _tell(self, shards: Iterable[int], kind: str, reason: str, message: str, *, always: bool = False) -> None:
+    def _record(self, shards: Iterable[int], kind: str, reason: str, message: str, *, always: bool = False) -> None:
         for shard in shards:
-            workload = self._known.get(workload_name(self.instance, shard))
+            workload = self._by_name.get(workload_name(self.instance, shard))
             if workload is None or (self.written >= MAX_EVENTS and not always):
                 continue
             self.written += 1
@@ -353,9 +353,9 @@ class Recorder:
                 self.failed = str(error)
 
 
-def record(api: Api, about: Object, *, kind: str, reason: str, message: str, create_only: bool = False) -> None:
-    """Create an Event on the object `about`, or increment the count of an identical one. Raises KubeError."""
-    metadata = about["metadata"]
+def record(api: Api, involved: Object, *, kind: str, reason: str, message: str, create_only: bool = False) -> None:
+    """Create an Event on the object `involved`, or increment the count of an identical one. Raises KubeError."""
+    metadata = involved["metadata"]
     namespace = str(metadata["namespace"])
     text = message[:1000]
     digest = hashlib.sha256(f"{metadata['uid']} {kind} {reason} {text}".encode()).hexdigest()[:16]
@@ -367,8 +367,8 @@ def record(api: Api, about: Object, *, kind: str, reason: str, message: str, cre
         "kind": "Event",
         "metadata": {"name": name, "namespace": namespace},
         "involvedObject": {
-            "apiVersion": about.get("apiVersion") or "apps/v1",
-            "kind": about.get("kind") or "StatefulSet",
+            "apiVersion": involved.get("apiVersion") or "apps/v1",
+            "kind": involved.get("kind") or "StatefulSet",
             "name": metadata["name"],
             "namespace": namespace,
             "uid": metadata["uid"],

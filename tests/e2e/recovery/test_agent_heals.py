@@ -152,7 +152,7 @@ def test_an_up_takes_over_from_a_leading_agent_and_finishes(formed: Formed, kube
 
     eventually("an agent leads", led, timeout_s=60, pause_s=0.05)
     ended = formed.stack.up()
-    assert "is being worked on by" not in ended.output
+    assert "is locked by" not in ended.output
     after = probe.assert_ready(kube, formed.namespace, INSTANCE)
     assert probe.layout(after) == probe.layout(nodes)
 

@@ -56,7 +56,7 @@ def test_up_again_waits_for_servers_of_before_that_take_their_time_to_stop(
         server.freeze()
     stack.destroy()
     running = stack.start("up", "--yes", "--skip-preview")
-    running.until(lambda mark: mark.startswith("say Preflight") and "still being deleted" in mark)
+    running.until(lambda mark: mark.startswith("say Preflight") and "terminating objects" in mark)
     for server in thaw:
         server.thaw()
     stack.finish(running)

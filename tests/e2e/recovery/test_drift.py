@@ -113,7 +113,7 @@ def test_a_shard_scaled_down_by_hand_is_put_back(formed: Formed, kube: Kube) -> 
         timeout_s=60,
     )
     status = formed.stack.valkeyctl("status", "-n", formed.namespace)
-    assert f"StatefulSet {INSTANCE}-s0 asks for 1 Pod instead of 2" in status, status
+    assert f"StatefulSet {INSTANCE}-s0 is scaled to 1 Pod instead of 2" in status, status
 
     shown = formed.stack.run("preview")
     assert shown.changes() == {f"StatefulSet {INSTANCE}-s0": "update", f"SlotAssignment {INSTANCE}": "update"}, (

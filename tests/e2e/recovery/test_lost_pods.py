@@ -59,7 +59,7 @@ def test_deleted_statefulset_is_made_again_around_its_pods(formed: Formed, kube:
         kube.delete("statefulsets", formed.namespace, f"{INSTANCE}-s2", orphan=True)
         eventually("it goes", lambda: not kube.get("statefulsets", formed.namespace, f"{INSTANCE}-s2"), timeout_s=30)
         status = formed.stack.valkeyctl("status", "--namespace", formed.namespace)
-        assert "leave the Pods that are still there" in status
+        assert "do not delete the orphaned Pods" in status
         formed.stack.configure({INSTANCE: {**formed.config, "shards": 2, "allowFewShards": True}})
         assert "cannot remove or pause orphaned Pods" in formed.stack.run("preview", expect=-1).output
         formed.stack.configure({INSTANCE: formed.config})

@@ -167,7 +167,7 @@ def test_a_shard_whose_slots_could_not_be_taken_back_is_kept(shared: Callable[..
     shards(stack, 3)
     with Holding(kube, formed.namespace):
         refused = stack.up("--continue-on-error", expect=-1).output
-    assert f"is being worked on by {Holding.NAME}" in refused
+    assert f"is locked by {Holding.NAME}" in refused
     assert "shard s3 still holds data: " in refused
     assert not gone(kube, formed.namespace, 3)
     stack.up()

@@ -317,7 +317,7 @@ def test_an_up_gets_the_lease_within_moments_and_finishes(formed: Scene) -> None
 
     found = _in_the_middle(formed, up)
     assert found.outcome is Outcome.INTERRUPTED
-    assert "gives way to" in found.cause
+    assert "preempted by" in found.cause
     assert took[0] < TIMEOUT_S
     assert WISH_ANNOTATION not in formed.fake.objects[LEASE]["metadata"]["annotations"]
 
@@ -406,7 +406,7 @@ def test_a_declaration_that_is_not_understood_is_not_acted_on(formed: Scene) -> 
     formed.fleet.ask(REPLICA, "CLUSTER", "RESET", "SOFT")
     agent = formed.agent()
     agent.start()
-    eventually(lambda: "sessions-declared is not understood" in agent.log)
+    eventually(lambda: "sessions-declared is invalid" in agent.log)
     assert not ready(formed)
 
 

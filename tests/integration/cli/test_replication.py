@@ -73,7 +73,7 @@ def test_what_is_wrong_is_told_with_what_to_do(stage: Stage) -> None:
     assert "a second primary besides s0-0" in by_pod["sessions-s0-2"].problem
     assert by_pod["sessions-s0-1"].role == "unreachable"
     assert any("s0-2: demote extra primary" in line.text for line in told.todo)
-    assert next(one.reason for one in told.conditions if one.type == "EndpointsRight") == "NotAsSeen"
+    assert next(one.reason for one in told.conditions if one.type == "EndpointsRight") == "EndpointsOutdated"
 
 
 @pytest.mark.core
@@ -131,9 +131,9 @@ def test_the_pods_of_sentinels_are_told_of_as_those_of_servers(
     assert "sessions-sentinel-0: NodeNotReady (node node7 is NotReady" in condition(told, "PodsStarted")[1]
     assert "sessions-sentinel-1: ErrImagePull (not found)" in condition(told, "PodsStarted")[1]
     assert [line.partition(" (")[0].partition(";")[0] for line in told.advice] == [
-        "bring node node7 back",
+        "restore node node7",
         "check the Sentinels' `image`: valkey/valkey:9.9.9",
-        "make room on the nodes, or declare smaller `resources`",
+        "add node capacity, or lower `resources`",
     ]
     (line,) = (line for line in shown(stage, tmp_path).splitlines() if line.startswith("sessions-sentinel-0 "))
     assert line.split()[-4:] == ["node7", "north", told.sentinels[0].version, "NodeNotReady"]
@@ -146,9 +146,9 @@ def test_sentinels_of_a_former_template_are_told_where_this_instance_replaces_th
     stage.fake.objects[f"{SETS}/sessions-sentinel"]["status"]["updateRevision"] = "r2"
     told = seen(stage)
     names = ", ".join(f"sessions-sentinel-{ordinal}" for ordinal in range(3))
-    assert condition(told, "PodsOutdated") == ("RevisionBehind", f"still run the former template: {names}")
+    assert condition(told, "PodsOutdated") == ("RevisionBehind", f"still on the previous template: {names}")
     assert {one.problem for one in told.sentinels} == {"old Pod template"}
-    assert [line.text for line in told.todo] == [f"replace the Pods that are older than their template: {names}"]
+    assert [line.text for line in told.todo] == [f"replace outdated Pods: {names}"]
     stage.update(sentinel={**sentinel(), "own": False})
     assert condition(seen(stage), "PodsOutdated") == ("AllCurrent", "")
 
@@ -157,10 +157,10 @@ def test_a_sentinel_that_has_no_pod_is_told_with_the_reason(stage: Stage, sentin
     stage.create()
     sentinels.declare(2)
     told = seen(stage)
-    why = "StatefulSet sessions-sentinel asks for 2 Pods instead of 3"
+    why = "StatefulSet sessions-sentinel is scaled to 2 Pods instead of 3"
     assert condition(told, "PodsScheduled") == ("ScaledDown", f"sessions-sentinel-2: ScaledDown ({why})")
     assert told.sentinels[2].problem == "ScaledDown"
     stage.fake.remove(f"{SETS}/sessions-sentinel")
     told = seen(stage)
     assert {one.problem for one in told.sentinels} == {"NoStatefulSet"}
-    assert told.advice == ("run `pulumi up --refresh`: it puts back what is declared",)
+    assert told.advice == ("run `pulumi up --refresh` to restore the StatefulSet",)

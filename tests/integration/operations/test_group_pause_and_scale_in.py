@@ -94,10 +94,7 @@ def test_it_makes_what_agents_write_into_and_removes_it(stage: Stage, fake: Fake
 @pytest.mark.parametrize("path", [f"{LEASES}/sessions-primary", f"{SLICES}/sessions-rw", f"{SLICES}/sessions-ro"])
 def test_somebody_elses_objects_are_refused(stage: Stage, fake: FakeApi, path: str) -> None:
     fake.put(path, owned("acme/valkey/dev/sessions"))
-    assert (
-        "already holds what this instance would write"
-        in PreflightProvider().check({}, declared(stage)).failures[0].reason
-    )
+    assert "already exist in namespace" in PreflightProvider().check({}, declared(stage)).failures[0].reason
 
 
 @pytest.mark.core
@@ -220,7 +217,7 @@ def test_a_set_of_sentinels_has_objects_and_nothing_else(stage: Stage, fake: Fak
     PreflightProvider().create(inputs)
     assert not [path for path in fake.objects if "watchers" in path]
     fake.put(f"{NAMESPACE}/configmaps/watchers-sentinel", owned("acme/valkey/dev/sessions"))
-    assert "already holds what this instance would write" in PreflightProvider().check({}, inputs).failures[0].reason
+    assert "already exist in namespace" in PreflightProvider().check({}, inputs).failures[0].reason
 
 
 # --- before members go ------------------------------------------------------------------------------------------------

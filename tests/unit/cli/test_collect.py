@@ -111,7 +111,7 @@ def test_pods_that_are_yet_to_be_rolled_are_something_that_up_would_do(api: Api,
         fake.put(f"{PODS}/sessions-s0-{ordinal}", pod(0, ordinal, revision=revision, podIP="127.0.0.1"))
     told = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
     todo = told.partition("`pulumi up` would:")[2]
-    assert "replace the Pods that are older than their template: sessions-s0-0\n" in todo
+    assert "replace outdated Pods: sessions-s0-0\n" in todo
 
 
 @pytest.mark.parametrize(("silent_s", "works"), [(1, True), (3600, False)])
@@ -247,8 +247,8 @@ def test_a_server_that_is_not_running_is_told_with_where_to_see_why(
     (line,) = (line for line in told.splitlines() if line.startswith("sessions-s0-1 "))
     assert line.endswith(f"  {why}"), "the table has the Pod's name already"
     assert f"MembersPresent is False (NotListening): sessions-s0-0 (127.0.0.1:1): {why}; " in told
-    assert "see why: `kubectl -n valkey logs sessions-s0-0 -c server`\n" in told
-    assert "see why: `kubectl -n valkey logs sessions-s0-1 -c server`\n" in told
+    assert "check the log: `kubectl -n valkey logs sessions-s0-0 -c server`\n" in told
+    assert "check the log: `kubectl -n valkey logs sessions-s0-1 -c server`\n" in told
 
 
 def test_what_ends_an_up_is_told_as_that() -> None:
@@ -278,7 +278,7 @@ def test_a_lost_node_is_named(api: Api, fake: FakeApi, tmp_path: Path) -> None:
     done = run(fake, tmp_path, "-n", "valkey", "--transport", "direct")
     assert "sessions-s1-0: NodeNotReady (node node2 is NotReady: Kubelet stopped posting node status)" in done.output
     assert "PodsStarted is False (NodeNotReady)" in done.output
-    assert "bring node node2 back" in done.output
+    assert "restore node node2" in done.output
 
 
 def test_causes_come_before_what_they_bring_about_and_nothing_is_said_twice() -> None:
@@ -336,7 +336,7 @@ def test_a_paused_one_misses_nobody(api: Api, fake: FakeApi, tmp_path: Path) -> 
         assert word not in done.output
     (seen,) = json.loads(run(fake, tmp_path, "-n", "valkey", "--json").output)
     assert (seen["phase"], seen["members"]) == ("Paused", [])
-    assert seen["conditions"][0]["message"] == "all Pods are stopped; their volumes stay"
+    assert seen["conditions"][0]["message"] == "all Pods are stopped; their volumes are retained"
 
 
 @pytest.mark.parametrize("left", ["a Pod", "a StatefulSet that was scaled up"])
@@ -354,7 +354,8 @@ def test_a_pause_that_is_not_whole_is_said(api: Api, fake: FakeApi, tmp_path: Pa
     done = run(fake, tmp_path, "-n", "valkey", "--exit-code")
     assert done.exit_code == 1, done.output
     assert "valkey/sessions  Degraded" in done.output
-    assert "Paused is False (PodsRun): declared, but not done: sessions-s0-0" in done.output
+    assert "Paused is False (PodsRun)" in done.output
+    assert "have not stopped: sessions-s0-0" in done.output
     assert "stop 1 Pod, because `paused`" in done.output
 
 

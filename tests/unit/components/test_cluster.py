@@ -318,7 +318,7 @@ def test_outputs() -> None:
 
 @pytest.mark.parametrize("name", ["Sessions", "a" * 48, "x_y"])
 def test_a_name_that_can_t_be_one_ends_the_program_with_a_word(name: str) -> None:
-    with pytest.raises(pulumi.RunError, match="can't name a Valkey instance: an instance name"):
+    with pytest.raises(pulumi.RunError, match=r"invalid Valkey instance name .*: an instance name"):
         record(lambda: dict(ValkeyCluster(name).summary))
 
 

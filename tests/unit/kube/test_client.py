@@ -23,6 +23,7 @@ from valkeyctl.kube.errors import (
     ApiUnreachable,
     KubeError,
 )
+from valkeyctl.kube.kubeconfig import Target
 
 PATH = "/api/v1/namespaces/valkey/configmaps/one"
 
@@ -64,7 +65,7 @@ def test_find_tells_absent_from_everything_else(api: Api, fake: FakeApi) -> None
 def test_nobody_listening_is_unreachable_at_once_and_says_where(
     api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client, "_PAUSE_S", LONG_WAIT_S)
+    monkeypatch.setattr(client, "_RETRY_INTERVAL_S", LONG_WAIT_S)
     fake.close()
     began = time.monotonic()
     with pytest.raises(ApiUnreachable) as raised:
@@ -79,14 +80,15 @@ def test_nobody_listening_is_unreachable_at_once_and_says_where(
 @pytest.mark.parametrize(
     ("said", "todo"),
     [
-        ("certificate verify failed: certificate has expired (_ssl.c:1000)", "Renew its certificate"),
-        ("certificate verify failed: certificate is not yet valid (_ssl.c:1000)", "Set this machine's clock"),
+        ("certificate verify failed: certificate has expired (_ssl.c:1000)", "Renew"),
+        ("certificate verify failed: certificate is not yet valid (_ssl.c:1000)", "clock"),
         ("certificate verify failed: IP address mismatch, certificate is not valid for '10.0.0.1'.", "tls-server-name"),
         ("certificate verify failed: unable to get local issuer certificate (_ssl.c:1000)", "certificate-authority"),
     ],
 )
 def test_a_certificate_that_is_not_trusted_is_told_with_what_to_do_about_it(api: Api, said: str, todo: str) -> None:
-    told = client._unreachable(api.target, urllib3.exceptions.SSLError(ssl.SSLCertVerificationError(1, said)))
+    error = urllib3.exceptions.SSLError(ssl.SSLCertVerificationError(1, said))
+    told = str(client._unreachable(api.target, error, urllib3.Timeout(total=1)))
     assert said in told
     assert todo in told.partition(said)[2]
     assert ("certificate-authority" in told) is (todo == "certificate-authority")
@@ -102,10 +104,10 @@ def test_silence_is_bounded_and_not_waited_for_twice(monkeypatch: pytest.MonkeyP
         }
         api = connect(json.dumps(config), None)
         began = time.monotonic()
-        with pytest.raises(ApiUnreachable, match="gave no answer"):
+        with pytest.raises(ApiUnreachable, match="did not respond"):
             api.get(PATH)
         assert 0.4 < time.monotonic() - began < TIMEOUT_S
-        with pytest.raises(ApiUnreachable, match="gave no answer"):
+        with pytest.raises(ApiUnreachable, match="did not respond"):
             api.get(PATH)
         silent.settimeout(0)
         silent.accept()[0].close()
@@ -134,12 +136,12 @@ def test_an_answer_that_is_no_json_is_not_a_kubernetes(
 ) -> None:
     fake.put(PATH, {})
     monkeypatch.setattr("tests.unit.kube.fake_api.json.dumps", lambda _answer: "<html>hello</html>")
-    with pytest.raises(ApiUnreachable, match="is it a Kubernetes API server"):
+    with pytest.raises(ApiUnreachable, match="is a Kubernetes API server"):
         api.get(PATH)
 
 
 def test_collections_are_read_page_by_page(api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(client, "PAGE", 2)
+    monkeypatch.setattr(client, "PAGE_SIZE", 2)
     for number in range(5):
         fake.put(f"/api/v1/namespaces/valkey/configmaps/c{number}", {})
     found = api.items("/api/v1/namespaces/valkey/configmaps")
@@ -184,3 +186,16 @@ def test_paths() -> None:
     assert path_of("v1", "namespaces", None, "a") == "/api/v1/namespaces/a"
     assert path_of("apps/v1", "statefulsets", "a") == "/apis/apps/v1/namespaces/a/statefulsets"
     assert path_of("v1", "pods", "a b", "c/d") == "/api/v1/namespaces/a%20b/pods/c%2Fd"
+
+
+@pytest.mark.parametrize(("request_timeout_s", "reported"), [(None, "0.3 s"), (0.2, "0.2 s")])
+def test_a_timeout_error_states_the_timeout_that_applied(
+    monkeypatch: pytest.MonkeyPatch, request_timeout_s: float | None, reported: str
+) -> None:
+    monkeypatch.setattr(client, "READ_TIMEOUT_S", 0.3)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        api = Api(Target(f"http://127.0.0.1:{silent.getsockname()[1]}", "test"))
+        if request_timeout_s is not None:
+            api = api.hasty(request_timeout_s)
+        with pytest.raises(ApiUnreachable, match=f"within {reported}"):
+            api.get(PATH)

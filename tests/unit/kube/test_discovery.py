@@ -218,7 +218,7 @@ def test_pods_that_cannot_be_created_tell_why(directory: Directory, fake: FakeAp
     assert (facts["s0-1"].reason, facts["s0-1"].message) == ("FailedCreate", "exceeded quota: few")
     assert facts["s0-1"].stuck
     assert facts["s1-0"].reason == "NoStatefulSet"
-    assert "comes back empty, which takes `allowDataLoss: true`" in advice([facts["s1-0"]])[1]
+    assert "restart empty, which requires `allowDataLoss: true`" in advice([facts["s1-0"]])[1]
     assert trouble(list(facts.values())) == [
         "sessions-s0-1: FailedCreate (exceeded quota: few)",
         "sessions-s1-0, sessions-s1-1: NoStatefulSet (StatefulSet sessions-s1 does not exist)",
@@ -296,7 +296,7 @@ def test_the_agents_image_is_another_setting() -> None:
 def test_a_pod_without_a_volume_takes_another_storage_class_or_size(message: str, volumes: bool, room: bool) -> None:  # noqa: FBT001
     told = "; ".join(advice([fact(0, reason="PodUnschedulable", message=message)]))
     assert ("`persistence.storageClassName`" in told and "`persistence.size`" in told) is volumes
-    assert ("make room on the nodes" in told) is room
+    assert ("add node capacity" in told) is room
 
 
 @pytest.mark.parametrize(
@@ -310,9 +310,9 @@ def test_a_pod_without_a_volume_takes_another_storage_class_or_size(message: str
 )
 def test_a_pod_whose_volume_is_elsewhere_takes_a_node_there(message: str, *, room: bool) -> None:
     told = "; ".join(advice([fact(0, reason="PodUnschedulable", message=message)]))
-    assert "a node in the zone where its volume is" in told
+    assert "a node that can mount the volume" in told
     assert "storageClassName" not in told
-    assert ("make room on the nodes" in told) is room
+    assert ("add node capacity" in told) is room
 
 
 def test_crashes_are_one_cause_whatever_the_pods_are_called() -> None:
@@ -333,7 +333,7 @@ def test_crashes_are_one_cause_whatever_the_pods_are_called() -> None:
     ]
     (line,) = trouble(facts)
     assert line.startswith("sessions-s0-0, sessions-s1-0: CrashLoopBackOff (back-off 10s ")
-    assert advice(facts) == ["see why: `kubectl -n valkey logs sessions-s0-0 -c server --previous`"]
+    assert advice(facts) == ["check the log: `kubectl -n valkey logs sessions-s0-0 -c server --previous`"]
 
 
 def out_of_memory(**more: Any) -> dict[str, Any]:
@@ -346,7 +346,7 @@ def test_one_that_is_killed_for_want_of_memory_takes_more_and_no_look_at_its_log
     status = out_of_memory(state={"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 40s"}})
     fact = facts_of(Member(0, 0), pod(0, containerStatuses=[status]), workload(0))
     (todo,) = advice([fact])
-    assert todo.startswith("declare more memory under `resources.limits`")
+    assert todo.startswith("raise the memory limit in `resources.limits`")
 
 
 def test_one_that_was_killed_for_want_of_memory_is_told_while_it_runs_again() -> None:
@@ -356,7 +356,7 @@ def test_one_that_was_killed_for_want_of_memory_is_told_while_it_runs_again() ->
     (told,) = remarks(fact)
     assert told.startswith("OOMKilled at 20")
     assert told.endswith("Z, 7 restarts")
-    assert advice([fact])[0].startswith("declare more memory")
+    assert advice([fact])[0].startswith("raise the memory limit")
     status["lastState"]["terminated"]["finishedAt"] = "2026-01-01T00:00:00Z"
     assert remarks(facts_of(Member(0, 0), pod(0, containerStatuses=[status]), workload(0))) == []
 
@@ -393,8 +393,8 @@ def test_a_shard_that_was_scaled_down_by_hand_says_so(directory: Directory, fake
     for shard, ordinal in ((0, 0), (1, 0), (1, 1)):
         put(fake, pod(shard, ordinal))
     facts = pod_facts(directory, MEMBERS)
-    assert trouble(facts) == ["sessions-s0-1: ScaledDown (StatefulSet sessions-s0 asks for 1 Pod instead of 2)"]
-    assert advice(facts) == ["run `pulumi up --refresh`: it puts back what is declared"]
+    assert trouble(facts) == ["sessions-s0-1: ScaledDown (StatefulSet sessions-s0 is scaled to 1 Pod instead of 2)"]
+    assert advice(facts) == ["run `pulumi up --refresh` to restore the StatefulSet"]
     scheduled = {c.type: c for c in pod_conditions(facts)}["PodsScheduled"]
     assert scheduled.reason == "ScaledDown"
     # An `up` has had its turn to scale it: waiting won't help.
@@ -416,7 +416,7 @@ def test_a_pod_that_lost_a_label_is_told_with_the_command_that_puts_it_back(
     fake.put(f"{SETS}/sessions-s1", workload(1))
     put(fake, pod(1, 0), let_go(pod(1, 1), changed))
     facts = pod_facts(directory, MEMBERS[2:])
-    assert trouble(facts) == [f"sessions-s1-1: NotSelected (lacks {lacks}, by which its StatefulSet selects it)"]
+    assert trouble(facts) == [f"sessions-s1-1: NotSelected (the Pod lacks its StatefulSet's selector labels {lacks})"]
     (todo,) = advice(facts)
     assert f"`kubectl -n valkey label --overwrite pod sessions-s1-1 {lacks}`" in todo
 
@@ -435,15 +435,15 @@ def test_pods_whose_statefulset_was_deleted_around_them_are_not_told_to_be_gone(
     """`kubectl delete statefulset --cascade=orphan`: they run on, with their data."""
     put(fake, let_go(pod(1, 0), {}), let_go(pod(1, 1), {}))
     facts = with_orphans(directory.api, "valkey", "sessions", pod_facts(directory, MEMBERS[2:]))
-    why = "StatefulSet sessions-s1 does not exist; the Pod is still there, and isn't asked without it"
+    why = "StatefulSet sessions-s1 does not exist; the Pod is orphaned and is not queried"
     assert trouble(facts) == [f"sessions-s1-0, sessions-s1-1: NoStatefulSet ({why})"]
     assert advice(facts) == [
-        "run `pulumi up --refresh`: it puts back what is declared",
-        "leave the Pods that are still there as they are: they are taken up again, with their data",
+        "run `pulumi up --refresh` to restore the StatefulSet",
+        "do not delete the orphaned Pods: the StatefulSet adopts them with their data",
     ]
     fake.remove(f"{PODS}/sessions-s1-1")
     facts = with_orphans(directory.api, "valkey", "sessions", pod_facts(directory, MEMBERS[2:]))
-    assert "what had no volumes comes back empty" in advice(facts)[-1]
+    assert "Pods without volumes restart empty" in advice(facts)[-1]
 
 
 def _made_by_hand() -> dict[str, Any]:
@@ -505,7 +505,7 @@ def test_a_lost_node_shows_in_its_pods_too_for_those_who_may_not_read_nodes() ->
     conditions = [{"type": "ContainersReady", "status": "True"}, {"type": "Ready", "status": "False"}]
     made = pod(1, conditions=conditions)
     facts = facts_of(Member(1, 0), made, workload(1))
-    assert (facts.reason, facts.message) == ("NodeNotReady", "node node2 doesn't answer")
+    assert (facts.reason, facts.message) == ("NodeNotReady", "node node2 is unreachable")
     made["spec"]["readinessGates"] = [{"conditionType": "a/gate"}]
     assert facts_of(Member(1, 0), made, workload(1)).reason == ""
     loading = [{"type": "ContainersReady", "status": "False"}, {"type": "Ready", "status": "False"}]

@@ -102,13 +102,17 @@ def test_a_pod_uses_its_service_account(tmp_path: Path, monkeypatch: pytest.Monk
 
 BROKEN: dict[str, tuple[str, str | None, str]] = {
     "no file": ("/does/not/exist", None, "no kubeconfig at /does/not/exist"),
-    "no YAML": ("a: [\n", None, "not YAML"),
-    "no mapping": ("- a\n- b\n", None, "holds no mapping"),
-    "no such context": (json.dumps(config()) + "\n", "prod", "has no context 'prod'; it has: a"),
-    "no current context": (json.dumps({**config(), "current-context": ""}), None, "no current context; name one of: a"),
-    "no such cluster": (json.dumps({**config(), "clusters": []}), None, "has no cluster 'a'; it has: none"),
+    "no YAML": ("a: [\n", None, "not valid YAML"),
+    "no mapping": ("- a\n- b\n", None, "not a YAML map"),
+    "no such context": (json.dumps(config()) + "\n", "prod", "has no context 'prod'; available: a"),
+    "no current context": (
+        json.dumps({**config(), "current-context": ""}),
+        None,
+        "no current context. Select a context; available: a",
+    ),
+    "no such cluster": (json.dumps({**config(), "clusters": []}), None, "has no cluster 'a'; available: none"),
     "no such user": (json.dumps({**config(), "users": []}), None, "has no user 'a'"),
-    "no server": (json.dumps(config(cluster={"server": ""})), None, "names no server"),
+    "no server": (json.dumps(config(cluster={"server": ""})), None, "has no server"),
     "CA is no base64": (json.dumps(config(cluster={"certificate-authority-data": "%%%x"})), None, "not base64"),
     "CA file missing": (json.dumps(config(cluster={"certificate-authority": "/none"})), None, "cannot read /none"),
 }
@@ -184,7 +188,7 @@ def test_a_plugin_is_asked_again_when_its_token_runs_out(tmp_path: Path) -> None
 FAILING: dict[str, tuple[str, str]] = {
     "exits": ("sys.stderr.write('please log in'); print('secret'); sys.exit(3)", "exited with 3: please log in"),
     "prints nonsense": ("print('hello')", "did not print an ExecCredential"),
-    "gives nothing": (_ANSWER % "", "gave neither token nor certificate"),
+    "gives nothing": (_ANSWER % "", "neither a token nor a certificate"),
 }
 
 
@@ -212,3 +216,10 @@ def test_the_legacy_auth_provider_is_served_by_the_official_client() -> None:
     provider = {"name": "oidc", "config": {"id-token": token, "idp-issuer-url": "https://issuer"}}
     target = resolve(json.dumps(config(user={"auth-provider": provider})), None)
     assert credentials_of(target).current().authorization == f"Bearer {token}"
+
+
+@pytest.mark.parametrize("timestamp", ["'tomorrow'", "1700000000", "'2999-01-01T00:00:00'"])
+def test_an_invalid_expiration_timestamp_is_a_kubeconfig_error(tmp_path: Path, timestamp: str) -> None:
+    with pytest.raises(KubeconfigError, match="expirationTimestamp") as raised:
+        plugin(tmp_path, _ANSWER % f"'token': 'secret', 'expirationTimestamp': {timestamp}").current()
+    assert "secret" not in str(raised.value)

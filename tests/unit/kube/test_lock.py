@@ -121,7 +121,7 @@ def test_a_live_holder_keeps_it_and_is_named(api: Api, fake: FakeApi) -> None:
     thread.join()
     assert "ann@laptop pid 7" in str(refused.value)
     assert "2026-01-01T00:00:00Z" in str(refused.value)
-    assert told == ["waiting for ann@laptop pid 7, up [x], which holds sessions since 2026-01-01T00:00:00Z"]
+    assert told == ["waiting for Lease sessions, held by ann@laptop pid 7, up [x] since 2026-01-01T00:00:00Z"]
     assert spec(fake)["holderIdentity"] == "ann@laptop pid 7, up [x]"
 
 
@@ -367,9 +367,9 @@ def test_an_agent_gives_way_to_an_up_that_wishes(api: Api, fake: FakeApi) -> Non
     thread.start()
     lease = taken(api, told=told)
     thread.join()
-    assert "gives way to" in stopped[0]
+    assert "preempted by" in stopped[0]
     assert "up of prod" in stopped[0]
-    assert told[0].endswith("and was asked to give way")
+    assert told[0].endswith("requested its release")
     assert spec(fake)["holderIdentity"] == lease.holder.identity
     assert WISH_ANNOTATION not in fake.objects[PATH]["metadata"]["annotations"]
     lease.check()

@@ -214,12 +214,12 @@ def test_no_new_password_is_made_while_servers_run_with_the_lost_one(api: Api, f
         )
 
     serve(fake, "Running", secret)
-    with pytest.raises(SecretMissing, match="a new one would lock everybody out") as refused:
+    with pytest.raises(SecretMissing, match="a new one would lock out all clients") as refused:
         ensure()
     assert "exec sessions-s0-0 -c server -- cat /run/valkey/password" in str(refused.value)
     assert SECRET not in fake.objects
     put_secret(fake, OWNER)
-    with pytest.raises(SecretMissing, match="a new one would lock everybody out") as refused:
+    with pytest.raises(SecretMissing, match="a new one would lock out all clients") as refused:
         ensure()
     # `kubectl create` refuses a Secret that is there.
     assert "kubectl -n valkey apply --server-side -f -\n" in str(refused.value)
@@ -305,7 +305,7 @@ def test_a_renamed_stack_takes_its_secret_along(api: Api, fake: FakeApi) -> None
 
 MISSING: dict[str, tuple[dict[str, bytes] | None, str]] = {
     "no Secret": (None, "namespace valkey has no Secret 'sessions-auth'"),
-    "no key": ({"other": b"x"}, "has no key 'password'; its keys: other"),
+    "no key": ({"other": b"x"}, "has no key 'password'; available keys: other"),
     "empty": ({"password": b""}, "is empty"),
     "no text": ({"password": b"\xff\xfe"}, "is not UTF-8 text"),
 }
@@ -342,9 +342,9 @@ def test_of_a_generated_password_nobody_is_told_to_make_it(api: Api, fake: FakeA
         assert "auth.passwordSecret" not in told
         assert "the generated password" in told
         assert "sessions-auth" in told
-        assert "`pulumi up` makes it anew" in told
+        assert "`pulumi up` to generate" in told
     # One of the user's own is the user's to make.
-    with pytest.raises(SecretMissing, match=r"auth\.passwordSecret.*Create it first"):
+    with pytest.raises(SecretMissing, match=r"auth\.passwordSecret.*Create the Secret"):
         read_credentials(api, "valkey", {**reference, "secretName": "cache-auth"}, instance="sessions")
 
 
@@ -387,8 +387,8 @@ def test_foreign_objects_are_named_with_what_to_do_and_nothing_is_written(api: A
     with pytest.raises(OwnedByOthers) as raised:
         refuse_foreign(api, "valkey", wanted, [OWNER])
     told = str(raised.value)
-    assert "ConfigMap sessions-config (without owner)" in told
-    assert f"StatefulSet sessions-s1 of {OTHER}" in told
+    assert "ConfigMap sessions-config (no owner)" in told
+    assert f"StatefulSet sessions-s1 (owned by {OTHER})" in told
     assert "unrelated" not in told
     each = "statefulset/sessions-s1 configmap/sessions-config"
     assert f"kubectl -n valkey annotate {each} --overwrite valkeyctl/owner={OWNER}" in told
@@ -412,7 +412,7 @@ def test_of_what_an_interrupted_run_left_only_ours_is_removed(api: Api, fake: Fa
 
 def test_an_unusual_kind_is_looked_up(api: Api) -> None:
     assert plural_of(api, "v1", "Event") == "events"
-    with pytest.raises(ApiError, match="knows no Gadget in v1"):
+    with pytest.raises(ApiError, match="does not serve Gadget in v1"):
         plural_of(api, "v1", "Gadget")
 
 

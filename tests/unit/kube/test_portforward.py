@@ -147,7 +147,9 @@ def test_what_the_kubelet_says_is_told_to_a_person_where_it_is_read(said: str, t
 def test_an_api_server_that_is_away_is_not_taken_for_a_server_that_is() -> None:
     cluster = {"name": "k", "cluster": {"server": "http://127.0.0.1:1"}}
     config = {"current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "k"}}], "clusters": [cluster]}
-    with pytest.raises(errors.ConnectFailed, match="port-forward: the API server can't be reached: Connection refused"):
+    with pytest.raises(
+        errors.ConnectFailed, match="port-forward: the API server cannot be reached: Connection refused"
+    ):
         ForwardDialer(connect(json.dumps(config), None), "valkey", RIGHT).dial(PONG_SERVER, 2)
 
 
@@ -192,7 +194,7 @@ def test_silence_is_a_timeout_and_the_stream_goes_on_after_it() -> None:
     with serving(behave) as server:
         tunnel = open_tunnel(api_of(server), "valkey", "p", 6379, 5)
         tunnel.settimeout(0.1)
-        with pytest.raises(TimeoutError, match="no answer in time"):
+        with pytest.raises(TimeoutError, match="timed out"):
             tunnel.recv(10)
         tunnel.settimeout(5)
         assert tunnel.recv(10) == b"late"
@@ -214,9 +216,9 @@ def test_a_handshake_that_never_comes_is_bounded() -> None:
 @pytest.mark.parametrize(
     ("status", "told"),
     [
-        ("404 Not Found", "the Pod is gone"),
-        ("403 Forbidden", r"not allowed \(needs create on pods/portforward\): no, you may not$"),
-        ("500 Internal Server Error", "the API server answered 500: no, you may not$"),
+        ("404 Not Found", "the Pod does not exist"),
+        ("403 Forbidden", r"forbidden \(requires create on pods/portforward\): no, you may not$"),
+        ("500 Internal Server Error", "the API server returned 500: no, you may not$"),
     ],
 )
 def test_a_refused_forward_says_why(status: str, told: str) -> None:
@@ -327,5 +329,5 @@ def test_many_at_once() -> None:
 
 
 def test_an_unknown_transport_is_refused() -> None:
-    with serving(echo) as server, pytest.raises(KubeconfigError, match="use portForward or direct"):
+    with serving(echo) as server, pytest.raises(KubeconfigError, match="portForward or direct"):
         dialer_for("carrierPigeon", api_of(server), "valkey", Credentials())

@@ -42,12 +42,12 @@ def test_it_is_waited_for_and_told_and_nothing_is_written(api: Api, fake: FakeAp
 
     wait_until_gone(api, "valkey", find(api, "valkey", [WORKLOAD, SERVICE]), tell)
     assert len(told) == 2
-    assert "still being deleted: StatefulSet sessions-s3" in told[0]
+    assert "to be deleted: StatefulSet sessions-s3" in told[0]
     assert {method for method, _ in fake.seen} == {"GET"}
 
 
 def test_after_a_while_it_says_what_to_do(api: Api, fake: FakeApi) -> None:
     fake.put(PATH, GOING)
-    with pytest.raises(ApiError, match=r"to be made anew: StatefulSet sessions-s3") as raised:
+    with pytest.raises(ApiError, match=r"still terminating.*StatefulSet sessions-s3") as raised:
         wait_until_gone(api, "valkey", {WORKLOAD: GOING}, print, wait_s=0)
     assert "kubectl -n valkey get pods" in str(raised.value)

@@ -82,7 +82,7 @@ def test_prepare_refuses_at_preview_and_again_before_the_first_write(fake: FakeA
     fake.put(SECRET, owned(OTHER))
     failures = PreflightProvider().check({}, news).failures
     assert len(failures) == 1
-    assert f"Secret sessions-auth of {OTHER}" in failures[0].reason
+    assert f"Secret sessions-auth (owned by {OTHER})" in failures[0].reason
     with pytest.raises(OwnedByOthers):
         PreflightProvider().create(news)
     assert {method for method, _ in fake.seen} == {"GET"}

@@ -130,7 +130,9 @@ class ReplicationTopology:
         final_spec = replace(observed.spec, primary=self._final_primary(observed, status))
         rollout = forecast(ObservedGroup(final_spec, observed.view), pods)
         todo = (*lines_of(observed.plan), *lines_of(observed.plan_of_sentinels))
-        if any(item.type == "EndpointsRight" and item.reason == "NotAsSeen" for item in observed.report.conditions):
+        if any(
+            item.type == "EndpointsRight" and item.reason == "EndpointsOutdated" for item in observed.report.conditions
+        ):
             todo = (*todo, PlanLine("update the EndpointSlices to match the current roles"))
         return Observation(
             up_to_date=not (todo or rollout) and not any(pod.outdated for pod in pods.values()),

@@ -15,8 +15,8 @@ from valkeyctl.dataplane.view import Condition, Phase, Status
 
 SERVERS = report(SPEC, formed().view())
 SENTINELS = report_sentinels(WATCHED, watched().view())
-RIGHT = Condition(ENDPOINTS, Status.TRUE, "AsSeen")
-ASTRAY = Condition(ENDPOINTS, Status.FALSE, "NotAsSeen", "t-rw doesn't lead to s0-0")
+RIGHT = Condition(ENDPOINTS, Status.TRUE, "EndpointsCurrent")
+ASTRAY = Condition(ENDPOINTS, Status.FALSE, "EndpointsOutdated", "t-rw does not point to s0-0")
 
 
 def test_all_right_is_ready() -> None:
@@ -38,8 +38,8 @@ def test_services_that_lead_astray_are_not_ready(formed_once: bool, phase: Phase
     found = together(SERVERS, SENTINELS, ASTRAY, formed=formed_once)
     assert found.phase is phase
     ready = found.conditions[0]
-    assert (ready.type, ready.status, ready.reason) == ("Ready", Status.FALSE, "NotAsSeen")
-    assert "t-rw doesn't lead to s0-0" in ready.message
+    assert (ready.type, ready.status, ready.reason) == ("Ready", Status.FALSE, "EndpointsOutdated")
+    assert "t-rw does not point to s0-0" in ready.message
 
 
 def test_sentinels_that_do_not_agree_are_not_ready() -> None:

@@ -112,7 +112,7 @@ def test_the_layout_that_it_has_may_be_declared() -> None:
     [
         ({"0": "0-16383"}, "entries for 1 shards, but `shards` is 3"),
         ({"0": "0-1", "1": "2-3", "2": "5-16383"}, "slots 4 are not assigned"),
-        ({"a": "0-16383"}, "names shards by number"),
+        ({"a": "0-16383"}, "must be shard numbers"),
     ],
 )
 def test_impossible_slots_are_refused(slots: dict[str, str], told: str) -> None:
