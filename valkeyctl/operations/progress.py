@@ -97,6 +97,7 @@ _PHASE_OF_STEP: Mapping[type[AtMember] | None, UpdatePhase | None] = {
     cluster.Remind: None,
     cluster.DropSlots: None,
     cluster.CloseSlot: None,
+    cluster.ResetNode: None,
     replication.Replicate: UpdatePhase.ATTACH_REPLICAS,
     replication.Announce: None,
     sentinel.Monitor: UpdatePhase.CONFIGURE_SENTINELS,
@@ -111,6 +112,16 @@ _PHASE_OF_STEP: Mapping[type[AtMember] | None, UpdatePhase | None] = {
 }
 #: During a rollout, the steps of these phases only bring a replaced Pod back, so they count as part of the rollout.
 _REJOIN_PHASES = (UpdatePhase.JOIN_NODES, UpdatePhase.ATTACH_REPLICAS, UpdatePhase.REMOVE_NODES)
+
+
+def log_step(engine: Engine, step: CompletedStep) -> None:
+    """Log a step: as a warning if it discards writes, in the debug log if it is routine, and otherwise as a line."""
+    if step.discards_writes:
+        engine.warn(step.message)
+    elif step.step_type in _PHASE_OF_STEP:
+        engine.debug(step.message)
+    else:
+        engine.info(step.message)
 
 
 @dataclass
@@ -137,15 +148,12 @@ class PhaseLog:
         self._initial_slots: dict[int, SlotSet] = {}
         self._gained_slots: dict[int, SlotSet] = {}
 
-    def add(self, step: CompletedStep) -> bool:
-        """Add a step to its phase. Return False if it is not routine and needs a line of its own."""
-        if step.step_type not in _PHASE_OF_STEP:
-            return False
-        phase = _PHASE_OF_STEP[step.step_type]
+    def add(self, step: CompletedStep) -> None:
+        """Add a step to its phase, if it has one."""
+        phase = _PHASE_OF_STEP.get(step.step_type)
         rejoins = self._replaced and phase in _REJOIN_PHASES and step.step_type is not cluster.Leave
         if phase is not None and not rejoins:
             self._enter(phase).steps.extend(step.steps)
-        return True
 
     def add_replaced(self, members: Collection[Member]) -> None:
         """Add Pods that were just evicted or deleted to the rollout phase."""
@@ -308,16 +316,16 @@ class ProgressReporter:
     def record_steps(self, steps: Sequence[CompletedStep], *, debug: bool = False) -> None:
         """Record completed steps in the Pulumi log, in Events and in the status.
 
-        A step that loses data is always a warning. Routine steps go to the debug log, as do all with `debug`.
+        `debug` marks steps outside a plan as routine; see `log_step`. Reassigning the slots of a formed cluster warns.
         """
         for step in steps:
-            routine = self.phases.add(step)
-            if step.discards_writes:
-                self.engine.warn(step.message)
-            elif step.step_type is cluster.AssignSlots and self.status.formed:
+            self.phases.add(step)
+            if step.step_type is cluster.AssignSlots and self.status.formed:
                 self.engine.warn(f"DATA LOSS: {step.message}; the previous keys and functions of these slots are gone")
+            elif debug:
+                self.engine.debug(step.message)
             else:
-                (self.engine.debug if routine or debug else self.engine.info)(step.message)
+                log_step(self.engine, step)
             self.recorder.step(step.message, step.shards)
         if steps:
             self.write(replace(self.status, done=(*self.status.done, *(step.message for step in steps))))

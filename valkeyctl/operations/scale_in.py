@@ -40,7 +40,7 @@ from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.status import InstanceStatus, read_status
 from valkeyctl.operations.drift import LiveCluster, LiveGroup, present, sizes_of, standing
 from valkeyctl.operations.pause import holds_data
-from valkeyctl.operations.progress import Engine
+from valkeyctl.operations.progress import Engine, log_step
 from valkeyctl.operations.props import WRITE_PATIENCE_S, Place
 from valkeyctl.operations.rollout import EXTRA_SWITCHOVER_S
 from valkeyctl.operations.rollout_plan import describe_switchover, heir_of
@@ -123,7 +123,7 @@ class _Context:
 
     def progress(self, report: Progress) -> None:
         for step in report.new:
-            self.engine.info(step.message)
+            log_step(self.engine, step)
         if not report.ready:  # Ready would mislead here: these loops do not reconcile the desired state.
             self.show_progress(report.text)
 

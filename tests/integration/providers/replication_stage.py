@@ -19,7 +19,7 @@ from tests.dataplane.servers import PORT
 from tests.integration.operations.stateful_sets import StatefulSets
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube import discovery, endpointslices, replication
+from valkeyctl.kube import desired_state, discovery, endpointslices
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 
 PASSWORD = "very-secret-password"  # noqa: S105 - only for the test servers
@@ -99,7 +99,7 @@ def named_by_address(monkeypatch: pytest.MonkeyPatch, dataset: Dataset) -> None:
         return dataset.servers[member].host if member in dataset.servers else pod
 
     monkeypatch.setattr(discovery, "pod_host", host)
-    monkeypatch.setattr(replication, "pod_host", host)
+    monkeypatch.setattr(desired_state, "pod_host", host)
 
 
 @contextmanager

@@ -511,7 +511,8 @@ def test_sentinels_that_another_instance_has_still_are_not_deleted(fake: FakeApi
     assert refused.startswith("valkey:instances.cache.sentinel.reference.name: cache references the Sentinels of ")
     assert refusals("cache", "sessions", watched="sessions") == []
     (refused,) = refusals("cache", watched="of-another-program")
-    assert "has no Sentinels that belong to of-another-program. Correct the name" in refused
+    assert "has no Sentinels that belong to of-another-program" in refused
+    assert "Correct the name" in refused
     fake.put(f"/apis/apps/v1{NAMESPACE[7:]}/statefulsets/of-another-program-sentinel", {"metadata": {"name": "x"}})
     assert refusals("cache", watched="of-another-program") == []
 
