@@ -16,7 +16,6 @@ from valkeyctl.agent import client, http, peers
 from valkeyctl.agent.config.acl import ReplicationUserSync, SentinelUserSync
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.datadir import Unreadable
-from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover.base import FailoverMode, ManualMode
 from valkeyctl.agent.failover.cluster_takeover import Promotion, Upstream
@@ -32,7 +31,7 @@ from valkeyctl.agent.prestop import (
     SentinelSwitchover,
     holds_writes,
 )
-from valkeyctl.agent.runtime import Loop, Part, PeerAddressBook, Runtime, Threads
+from valkeyctl.agent.runtime import DesiredStateCache, Loop, Part, PeerAddressBook, Runtime, Threads
 from valkeyctl.agent.self_report import ClusterStatusReporter, ReplicationStatusReporter, StoppedServerFiles
 from valkeyctl.agent.startup_gate import ClusterStartPolicy, ReplicationStartPolicy, StartupGate
 from valkeyctl.dataplane.candidates import AOF_KINDS
@@ -302,7 +301,7 @@ class ReplicationTopology:
             self._desired.member_at,
             self._log,
             reconcile=self._switch_over_through_sentinels,
-            reported_primary=lambda: self._desired.named_by(mode.ask()),
+            reported_primary=lambda: self._desired.member_at(mode.ask().certain_host),
         )
 
         def switch_over(deadline: float) -> str:

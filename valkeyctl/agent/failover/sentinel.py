@@ -17,7 +17,6 @@ from dataclasses import dataclass, replace
 from valkeyctl.agent.client import Command, ErrorReply, Link, MalformedReply
 from valkeyctl.agent.config.acl import with_former
 from valkeyctl.agent.config.render import NOBODY
-from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover import sentinel_client
 from valkeyctl.agent.failover.base import StartAs, Told, Wait
@@ -26,6 +25,7 @@ from valkeyctl.agent.failover.sentinel_rules import StartupState, is_failover_st
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.monitor import DatasetState, Watch, in_sync, of_dataset
 from valkeyctl.agent.peers import Peers, RecentStatusCache, loads, secure
+from valkeyctl.agent.runtime import DesiredStateCache
 from valkeyctl.agent.self_report import ReplicationStatusReporter
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY, asks_another
@@ -114,7 +114,7 @@ class SentinelMode:
             quorum, asked_from = self._quorum, self._query_started_at
         if asked_from < since:
             quorum = self.ask()
-        reported = self._parts.known.named_by(quorum)
+        reported = self._parts.known.member_at(quorum.certain_host)
         if reported is None or reported == own:
             return reported == own
         # Ask the reported primary whether it now follows this server. The local replica list is not proof: a server

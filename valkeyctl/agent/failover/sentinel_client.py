@@ -4,51 +4,28 @@ from __future__ import annotations
 
 import contextlib
 import queue
-import socket
 import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 
-from valkeyctl.agent.client import Command, ErrorReply, Link, MalformedReply, Reply, Secure, connected
+from valkeyctl.agent.client import Command, DnsCache, ErrorReply, Link, MalformedReply, Reply, Secure, connected
 from valkeyctl.agent.env import Log
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.sentinel.model import OPERATOR, is_refused, majority, named_by
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The Sentinels' addresses. They are cached because DNS may fail with the same Kubernetes node as the primary.
+# The Sentinels' addresses.
 
 
+@dataclass(frozen=True)
 class SentinelAddresses:
-    """A thread-safe cache of the last resolved IP address of each Sentinel host."""
+    """The cached addresses of the Sentinels, and `secure`, which returns a host's TLS setup or None for plaintext."""
 
-    def __init__(self, secure: Callable[[str], Secure | None] = lambda _: None) -> None:
-        """Create an empty cache. `secure` returns the TLS setup for a host, or None for plaintext."""
-        self.secure = secure
-        self._resolved: dict[str, str] = {}
-        self._resolving: set[str] = set()
-
-    def of(self, host: str) -> str:
-        """Return the cached address of `host`, blocking on DNS if there is none. Raises OSError."""
-        return self._resolved.get(host) or self._resolve(host)
-
-    def refresh(self, host: str) -> None:
-        """Resolve `host` again after a failed request. The cached address stays if the lookup fails."""
-        if host in self._resolving or host not in self._resolved:
-            return  # DNS can be very slow, and concurrent lookups do not help
-        self._resolving.add(host)
-        try:
-            with contextlib.suppress(OSError):
-                self._resolve(host)
-        finally:
-            self._resolving.discard(host)
-
-    def _resolve(self, host: str) -> str:
-        address = str(socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)[0][4][0])
-        self._resolved[host] = address
-        return address
+    secure: Callable[[str], Secure | None] = lambda _: None
+    dns: DnsCache = field(default_factory=DnsCache)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -122,6 +99,11 @@ class SentinelQuorum:
         """Return the highest config epoch."""
         return max((reply.epoch for reply in self.monitoring), default=0)
 
+    @property
+    def certain_host(self) -> str | None:
+        """Return the host of the primary in the newest configuration, or None if it is uncertain."""
+        return self.named.host if self.is_sure and self.named is not None else None
+
     @cached_property
     def named(self) -> Address | None:
         """Return the primary of the newest configuration; None if there is none or replies with that epoch disagree.
@@ -170,8 +152,8 @@ def ask(
         with contextlib.suppress(OSError, MalformedReply, ValueError, KeyError):
             reply = _query_one(at, name, passwords, addresses, timeout_s)
         results.put(reply)
-        if reply is None:
-            addresses.refresh(at.host)
+        if reply is None and addresses.dns.cached(at.host):
+            addresses.dns.refresh(at.host)
 
     for at in sentinels:
         # A DNS lookup can outlast the timeout, in which case its thread is abandoned.
@@ -192,7 +174,7 @@ def connect(
     at: Address, passwords: Sequence[bytes], addresses: SentinelAddresses, timeout_s: float = QUERY_TIMEOUT_S
 ) -> Link:
     """Connect to a Sentinel as `OPERATOR`. Raises MalformedReply or OSError (PermissionError if `AUTH` fails)."""
-    where = (addresses.of(at.host), at.port)
+    where = (addresses.dns.address_of(at.host), at.port)
     return connected(*where, passwords, timeout_s, user=OPERATOR, secure=addresses.secure(at.host))
 
 

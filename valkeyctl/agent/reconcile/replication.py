@@ -7,11 +7,11 @@ is loaded on demand.
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
+from valkeyctl.agent.client import resolve
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.peers import certificates
 from valkeyctl.agent.reconcile.heal import ReconcileReporter, heal
@@ -375,7 +375,7 @@ def _resolve_sentinels(sentinels: SentinelConfig) -> dict[Member, Endpoint]:
     endpoints: dict[Member, Endpoint] = {}
     for ordinal, announced in enumerate(sentinels.addresses):
         try:
-            address = str(socket.getaddrinfo(announced.host, announced.port, type=socket.SOCK_STREAM)[0][4][0])
+            address = resolve(announced.host)
         except OSError:
             continue
         member = sentinel(ordinal)

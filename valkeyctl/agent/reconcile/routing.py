@@ -7,12 +7,11 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 
 from valkeyctl.agent.client import Link, MalformedReply
-from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover.base import FailoverMode, ManualMode
 from valkeyctl.agent.monitor import DatasetState, in_sync, of_dataset
 from valkeyctl.agent.peers import Peers
-from valkeyctl.agent.runtime import Runtime
+from valkeyctl.agent.runtime import DesiredStateCache, Runtime
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.view import Role

@@ -14,7 +14,6 @@ import pytest
 
 from tests.unit.agent.replication_statuses import primary, replica
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover import sentinel_client
 from valkeyctl.agent.failover.base import FailoverMode, ManualMode
@@ -23,6 +22,7 @@ from valkeyctl.agent.failover.sentinel_client import SentinelQuorum, SentinelRep
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.monitor import DatasetState, Phase
 from valkeyctl.agent.reconcile.routing import ENDPOINTS_CHECK_S, MAX_REPLICA_LAG_S, ClientRouter
+from valkeyctl.agent.runtime import DesiredStateCache
 from valkeyctl.dataplane.model import Address, Endpoint, Member, pod_name
 from valkeyctl.kube.client import Api, connect
 from valkeyctl.kube.endpointslices import ensure_endpoints, members_in, slice_path, wanted, write_endpoints

@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING
 
 from valkeyctl.agent import http
-from valkeyctl.agent.client import Link, connected
+from valkeyctl.agent.client import DnsCache, Link, connected
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover.base import StartAs, Told, Wait
 from valkeyctl.agent.failover.lease.controller import POLL_TIMEOUT_S, LeaseController, ServerMonitor
@@ -36,7 +36,7 @@ DNS_RETRY_S = 1.0
 
 
 class PeerAddresses:
-    """A cache of the addresses of the members in `wanted`.
+    """The addresses of the members in `wanted`, refreshed periodically.
 
     `run` resolves the names on its own thread, because DNS can block. The other methods are thread-safe.
     """
@@ -44,14 +44,14 @@ class PeerAddresses:
     def __init__(self, host_of: Callable[[Member], str], family: socket.AddressFamily) -> None:
         """Create an empty cache. `family` is the local address family, which all agents of an instance share."""
         self._host_of = host_of
-        self._family = family
-        self._resolved: dict[Member, str] = {}
+        self._dns = DnsCache(family)
+        self._hosts: Mapping[Member, str] = {}
         self._refresh = threading.Event()
         self.wanted: Collection[Member] = ()
 
     def addresses(self) -> Mapping[Member, str]:
         """Return the last resolved address of each member."""
-        return dict(self._resolved)
+        return {member: address for member, host in self._hosts.items() if (address := self._dns.cached(host))}
 
     def request_refresh(self) -> None:
         """Request an early refresh, because a peer did not answer."""
@@ -61,16 +61,10 @@ class PeerAddresses:
         """Refresh the addresses until `stopping` is set."""
         while not stopping.wait(DNS_RETRY_S):
             for member in sorted(self.wanted):
-                self._resolve(member)
+                self._hosts = {**self._hosts, member: self._host_of(member)}  # A copy, because other threads iterate.
+                self._dns.refresh(self._hosts[member])
             self._refresh.wait(DNS_REFRESH_S)
             self._refresh.clear()
-
-    def _resolve(self, member: Member) -> None:
-        try:
-            results = socket.getaddrinfo(self._host_of(member), None, self._family, socket.SOCK_STREAM)
-        except OSError:
-            return  # the cached address may still be valid
-        self._resolved[member] = str(results[0][4][0])
 
 
 # ----------------------------------------------------------------------------------------------------------------------
