@@ -2,7 +2,7 @@
 
 import pulumi
 
-from components import ManagedProvider, Namespace, make_all
+from components import ManagedProvider, Namespace, create_instances
 from settings import load
 
 settings = load()
@@ -23,5 +23,5 @@ def options(name: str) -> pulumi.ResourceOptions:
     return pulumi.ResourceOptions(providers=[kubernetes], depends_on=[namespace], protect=protect)
 
 
-for name, instance in make_all(settings.instances, options).items():
+for name, instance in create_instances(settings.instances, options).items():
     pulumi.export(name, instance.summary)

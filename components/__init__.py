@@ -55,15 +55,15 @@ __all__ = [
     "ValkeyFailover",
     "ValkeyReplica",
     "ValkeySentinel",
-    "make",
-    "make_all",
+    "create_instance",
+    "create_instances",
 ]
 
 
 Instance = ValkeyCluster | ValkeyFailover | ValkeyReplica
 
 
-def make(name: str, args: Args, opts: ResourceOptions | None = None) -> Instance:
+def create_instance(name: str, args: Args, opts: ResourceOptions | None = None) -> Instance:
     """Create a `ValkeyCluster`, `ValkeyFailover` or `ValkeyReplica`, depending on the type of `args`.
 
     Raises pulumi.RunError in the same cases as the component's constructor.
@@ -73,7 +73,7 @@ def make(name: str, args: Args, opts: ResourceOptions | None = None) -> Instance
     return ValkeyFailover(name, args, opts) if isinstance(args, FailoverArgs) else ValkeyReplica(name, args, opts)
 
 
-def make_all(instances: Mapping[str, Args], options: Callable[[str], ResourceOptions]) -> dict[str, Instance]:
+def create_instances(instances: Mapping[str, Args], options: Callable[[str], ResourceOptions]) -> dict[str, Instance]:
     """Create a component for each instance, and return the components by name in the order of `instances`.
 
     An instance that references the Sentinels of another one in `instances` depends on those Sentinels, so Pulumi
@@ -84,12 +84,12 @@ def make_all(instances: Mapping[str, Args], options: Callable[[str], ResourceOpt
         options: Function that returns the resource options for an instance name.
 
     Raises:
-        pulumi.RunError: See `make`.
+        pulumi.RunError: See `create_instance`.
     """
     components: dict[str, Instance] = {}
     for name in sorted(instances, key=lambda name: watched_by(instances[name]) in instances):
         owner, opts = components.get(watched_by(instances[name])), options(name)
         if isinstance(owner, ValkeyDataset) and owner.watchers is not None:
             opts = ResourceOptions.merge(opts, ResourceOptions(depends_on=[owner.watchers]))
-        components[name] = make(name, instances[name], opts)
+        components[name] = create_instance(name, instances[name], opts)
     return {name: components[name] for name in instances}

@@ -10,7 +10,7 @@ from unittest import mock
 import pulumi
 import yaml
 
-from components import ManagedProvider, Namespace, make_all
+from components import ManagedProvider, Namespace, create_instances
 from settings import Settings, parse
 from tests.unit.components.recording import Program, record
 from valkeyctl.providers.agent_bundle import Bundle
@@ -62,7 +62,7 @@ def _declare(settings: Settings) -> None:
         instances=sorted(settings.instances),
         sentinel_owners=settings.external_sentinel_owners,
     )
-    make_all(settings.instances, lambda _: pulumi.ResourceOptions(providers=[provider], depends_on=[namespace]))
+    create_instances(settings.instances, lambda _: pulumi.ResourceOptions(providers=[provider], depends_on=[namespace]))
 
 
 def _abbreviate(manifest: dict[str, Any]) -> dict[str, Any]:

@@ -40,6 +40,8 @@ if TYPE_CHECKING:
 #: A reference to credentials in a Secret: `{"user", "secretName", "key"}`, and "tls" with the name of the certificate
 #: Secret if TLS is enabled.
 Reference = Mapping[str, str | None]
+#: Field metadata: the provider computes the value, so it is not an input of the dynamic resource.
+COMPUTED = {"computed": True}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -110,7 +112,7 @@ class ClusterSection:
         takeover_after_s: The delay of a takeover without an election, or None to disable takeovers. See `Spec`.
     """
 
-    layout: Mapping[str, str]
+    layout: Mapping[str, str] = field(metadata=COMPUTED)
     slots: Mapping[str, str] | None = None
     node_timeout_ms: int | None = None
     takeover_after_s: float | None = None
@@ -164,9 +166,9 @@ class DesiredState:
     persistent: bool = False
     heal: bool = True
     paused: bool = False
-    formed: bool = False
-    cluster: ClusterSection | None = None
-    replication: ReplicationSection | None = None
+    formed: bool = field(default=False, metadata=COMPUTED)
+    cluster: ClusterSection | None = field(default=None, metadata=COMPUTED)
+    replication: ReplicationSection | None = field(default=None, metadata=COMPUTED)
 
     def __post_init__(self) -> None:
         if not 1 <= self.shards <= MAX_SHARDS:

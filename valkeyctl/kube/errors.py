@@ -1,6 +1,6 @@
 """Errors of the Kubernetes client."""
 
-# ruff: noqa: N818  (the names describe the outcome, without an Error suffix)
+# ruff: noqa: N818
 
 from __future__ import annotations
 

@@ -29,9 +29,9 @@ _VOLUME_ELSEWHERE = re.compile("volume node affinity|PersistentVolume's node aff
 _CRASH_REASONS = frozenset({"CrashLoopBackOff", "RunContainerError", "CreateContainerError", "Error", OUT_OF_MEMORY})
 
 
-def trouble(facts: Sequence[PodFacts]) -> list[str]:
+def trouble(states: Sequence[PodFacts]) -> list[str]:
     """Return one line per cause with the affected Pods: `sessions-s0-0, sessions-s1-0: ErrImagePull (…)`."""
-    return [_describe_group(group) for group in _by_cause(facts)]
+    return [_describe_group(group) for group in _by_cause(states)]
 
 
 def with_pods(what: str, lines: Sequence[str]) -> str:
@@ -39,11 +39,11 @@ def with_pods(what: str, lines: Sequence[str]) -> str:
     return f"{what}. Pods: {'; '.join(lines)}" if lines else what
 
 
-def pod_conditions(facts: Sequence[PodFacts]) -> tuple[Condition, ...]:
+def pod_conditions(states: Sequence[PodFacts]) -> tuple[Condition, ...]:
     """Return the conditions PodsScheduled, PodsStarted and PodsOutdated, with the affected Pods and the causes."""
-    unscheduled = [f for f in facts if not f.scheduled]
-    unstarted = [f for f in facts if f.scheduled and (f.reason == NODE_LOST or f.terminating or not f.started)]
-    outdated = [f.pod for f in facts if f.outdated]
+    unscheduled = [f for f in states if not f.scheduled]
+    unstarted = [f for f in states if f.scheduled and (f.reason == NODE_LOST or f.terminating or not f.started)]
+    outdated = [f.pod for f in states if f.outdated]
     fallback_reason = "PodAbsent" if all(f.phase == "Absent" for f in unscheduled) else "PodUnschedulable"
     return (
         _condition("PodsScheduled", unscheduled, fallback_reason),
@@ -57,43 +57,45 @@ def pod_conditions(facts: Sequence[PodFacts]) -> tuple[Condition, ...]:
     )
 
 
-def pending_roll(facts: Sequence[PodFacts]) -> tuple[str, ...]:
+def pending_roll(states: Sequence[PodFacts]) -> tuple[str, ...]:
     """Describe the rolling update that `pulumi up` would perform, or return () if no Pod is outdated."""
-    outdated = [fact for fact in facts if fact.outdated]
+    outdated = [state for state in states if state.outdated]
     return (f"replace outdated Pods: {_names(outdated)}",) if outdated else ()
 
 
-def advice(facts: Sequence[PodFacts]) -> list[str]:
+def advice(states: Sequence[PodFacts]) -> list[str]:
     """Return the suggested fixes for the Pods' problems, without duplicates. Empty if the only option is to wait."""
-    causes = [line for group in _by_cause(facts) for line in _advice(group)]
+    causes = [line for group in _by_cause(states) for line in _advice(group)]
     causes += [
-        f"find out why {fact.pod} is Pending: `kubectl -n {fact.namespace} describe pod/{fact.pod}`, and "
-        f"`pvc/data-{fact.pod}` if it has a volume"
-        for fact in [candidate for candidate in facts if _pending_without_reason(candidate)][:1]
+        f"find out why {state.pod} is Pending: `kubectl -n {state.namespace} describe pod/{state.pod}`, and "
+        f"`pvc/data-{state.pod}` if it has a volume"
+        for state in [candidate for candidate in states if _pending_without_reason(candidate)][:1]
     ]
     # A container that restarted after an OOM kill has no current reason, but is likely to be killed again.
-    return list(dict.fromkeys([*causes, *(_memory_advice(fact) for fact in facts if fact.killed)]))
+    return list(dict.fromkeys([*causes, *(_memory_advice(state) for state in states if state.killed)]))
 
 
-def _pending_without_reason(fact: PodFacts) -> bool:
+def _pending_without_reason(state: PodFacts) -> bool:
     """Return whether a Pod has long been unscheduled without a reason, as when its volume is not yet provisioned."""
-    pending = fact.phase == "Pending" and not fact.scheduled and not fact.reason and bool(fact.made_at)
-    return pending and age_s(fact.made_at) > _PENDING_GRACE_S
+    pending = state.phase == "Pending" and not state.scheduled and not state.reason and bool(state.made_at)
+    return pending and age_s(state.made_at) > _PENDING_GRACE_S
 
 
-def remarks(fact: PodFacts) -> list[str]:
+def remarks(state: PodFacts) -> list[str]:
     """Return the remarks for the status table about a Pod whose server responds."""
-    return [*filter(None, (fact.reason, fact.killed)), *(["old Pod template"] if fact.outdated else [])]
+    return [*filter(None, (state.reason, state.killed)), *(["old Pod template"] if state.outdated else [])]
 
 
-def logs_to_read(facts: Sequence[PodFacts], outcomes: Mapping[Member, object]) -> list[str]:
+def logs_to_read(states: Sequence[PodFacts], outcomes: Mapping[Member, object]) -> list[str]:
     """Return `kubectl logs` hints for Pods that Kubernetes reports no problem with, but that are not listening.
 
     `outcomes` is the result of querying each member.
     """
-    with_outcome = [(fact, outcomes.get(fact.member)) for fact in facts if not fact.reason]
+    with_outcome = [(state, outcomes.get(state.member)) for state in states if not state.reason]
     not_listening = [
-        fact for fact, outcome in with_outcome if isinstance(outcome, Unreachable) and outcome.why is Why.NOT_LISTENING
+        state
+        for state, outcome in with_outcome
+        if isinstance(outcome, Unreachable) and outcome.why is Why.NOT_LISTENING
     ]
     return [
         f"check the log: `kubectl -n {pod.namespace} logs {pod.pod} -c "
@@ -102,132 +104,132 @@ def logs_to_read(facts: Sequence[PodFacts], outcomes: Mapping[Member, object]) -
     ]
 
 
-def why_silent(fact: PodFacts, outcome: object) -> str:
+def why_silent(state: PodFacts, outcome: object) -> str:
     """Return why a Pod's server did not respond, for the status table. `outcome` is the result of querying it."""
-    if fact.reason:
+    if state.reason:
         # The conditions give the details, once for all Pods with the same cause.
-        return fact.reason
+        return state.reason
     if isinstance(outcome, Unreachable):
         cause = outcome.cause or outcome.detail
-        return f"{cause}; {fact.killed}" if fact.killed else cause
-    return f"Pod is {fact.phase}"
+        return f"{cause}; {state.killed}" if state.killed else cause
+    return f"Pod is {state.phase}"
 
 
 def _advice(group: Sequence[PodFacts]) -> Iterator[str]:
-    fact = group[0]
-    if fact.reason in _IMAGE_REASONS:
-        setting = f"{_image_setting(fact)}: {fact.image}" if fact.image else _image_setting(fact)
+    state = group[0]
+    if state.reason in _IMAGE_REASONS:
+        setting = f"{_image_setting(state)}: {state.image}" if state.image else _image_setting(state)
         yield f"check {setting} (the name, the tag, and that the nodes can reach the registry)"
-    elif fact.reason == NODE_LOST:
+    elif state.reason == NODE_LOST:
         for node in sorted({pod.node for pod in group}):
             yield f"restore node {node}; if it is permanently lost, `kubectl delete node {node}` releases its Pods"
-    elif fact.reason in (SCALED_DOWN, NO_WORKLOAD):
-        yield from _statefulset_advice(fact)
-    elif fact.reason == NOT_SELECTED:
-        labels, pods = " ".join(fact.lacks), " ".join(pod.pod for pod in group)
-        command = f"kubectl -n {fact.namespace} label --overwrite pod {pods} {labels}"
+    elif state.reason in (SCALED_DOWN, NO_WORKLOAD):
+        yield from _statefulset_advice(state)
+    elif state.reason == NOT_SELECTED:
+        labels, pods = " ".join(state.lacks), " ".join(pod.pod for pod in group)
+        command = f"kubectl -n {state.namespace} label --overwrite pod {pods} {labels}"
         yield f"restore the labels: `{command}`; `pulumi up` also does this if it may `patch` Pods"
-    elif fact.reason == "PodUnschedulable":
-        yield from _scheduling_advice(fact)
-    elif fact.reason == "CreateContainerConfigError":
+    elif state.reason == "PodUnschedulable":
+        yield from _scheduling_advice(state)
+    elif state.reason == "CreateContainerConfigError":
         yield "create the missing Secret, ConfigMap or key"
-    elif fact.reason == "FailedCreate" and "exceeded quota" in fact.message:
-        yield f"raise the quota (`kubectl -n {fact.namespace} describe quota`), or lower `resources`"
-    elif fact.reason == TERMINATING:
+    elif state.reason == "FailedCreate" and "exceeded quota" in state.message:
+        yield f"raise the quota (`kubectl -n {state.namespace} describe quota`), or lower `resources`"
+    elif state.reason == TERMINATING:
         yield from _termination_advice(group)
-    elif fact.reason in _CRASH_REASONS:
-        yield _crash_advice(fact)
+    elif state.reason in _CRASH_REASONS:
+        yield _crash_advice(state)
 
 
-def _statefulset_advice(fact: PodFacts) -> Iterator[str]:
+def _statefulset_advice(state: PodFacts) -> Iterator[str]:
     """Yield advice for a StatefulSet that was scaled down or deleted outside Pulumi."""
     yield "run `pulumi up --refresh` to restore the StatefulSet"
-    if fact.orphaned:
+    if state.orphaned:
         yield "do not delete the orphaned Pods: the StatefulSet adopts them with their data"
-    elif fact.reason == NO_WORKLOAD and not _is_sentinel(fact):
+    elif state.reason == NO_WORKLOAD and not _is_sentinel(state):
         yield "Pods without volumes restart empty, which requires `allowDataLoss: true` if no copy of the data is left"
 
 
 def _termination_advice(group: Sequence[PodFacts]) -> Iterator[str]:
     """Yield advice for the first Pod that is stuck terminating. Pods that are not overdue need none."""
-    for fact in [pod for pod in group if pod.overdue][:1]:
-        kubectl = f"`kubectl -n {fact.namespace}"
+    for state in [pod for pod in group if pod.overdue][:1]:
+        kubectl = f"`kubectl -n {state.namespace}"
         yield (
-            f"find out why the Pod is stuck terminating: {kubectl} describe pod {fact.pod}`; once you are sure that "
-            f"its server has stopped, run {kubectl} delete pod --force {fact.pod}`"
+            f"find out why the Pod is stuck terminating: {kubectl} describe pod {state.pod}`; once you are sure that "
+            f"its server has stopped, run {kubectl} delete pod --force {state.pod}`"
         )
 
 
-def _crash_advice(fact: PodFacts) -> str:
-    if fact.out_of_memory:
+def _crash_advice(state: PodFacts) -> str:
+    if state.out_of_memory:
         # The log of an OOM-killed container ends abruptly and does not show the cause.
-        return _memory_advice(fact)
-    container = f" -c {fact.container}" if fact.container else ""
-    return f"check the log: `kubectl -n {fact.namespace} logs {fact.pod}{container} --previous`"
+        return _memory_advice(state)
+    container = f" -c {state.container}" if state.container else ""
+    return f"check the log: `kubectl -n {state.namespace} logs {state.pod}{container} --previous`"
 
 
-def _memory_advice(fact: PodFacts) -> str:
+def _memory_advice(state: PodFacts) -> str:
     """Return the advice for an OOM-killed container."""
-    if _is_sentinel(fact):
+    if _is_sentinel(state):
         return "raise the memory limit in the Sentinels' `resources.limits`"
-    if fact.container not in ("", SERVER_CONTAINER):
+    if state.container not in ("", SERVER_CONTAINER):
         return "raise the memory limit in `agent.resources.limits`"
     return "raise the memory limit in `resources.limits`, or lower `config.maxmemory`"
 
 
-def _scheduling_advice(fact: PodFacts) -> Iterator[str]:
+def _scheduling_advice(state: PodFacts) -> Iterator[str]:
     """Yield advice for an unschedulable Pod, which lacks a volume, a node that can mount it, or resources."""
-    lacks_volume = _NO_VOLUME.search(fact.message) is not None
+    lacks_volume = _NO_VOLUME.search(state.message) is not None
     if lacks_volume:
-        scope = "the Sentinels' " if _is_sentinel(fact) else ""
+        scope = "the Sentinels' " if _is_sentinel(state) else ""
         yield (
             f"set {scope}`persistence.storageClassName` to an existing StorageClass (required if there is no default "
             "one), and `persistence.size` to a size that it can provision; "
-            f"`kubectl -n {fact.namespace} describe pvc` shows why the PVC is unbound"
+            f"`kubectl -n {state.namespace} describe pvc` shows why the PVC is unbound"
         )
-    is_elsewhere = _VOLUME_ELSEWHERE.search(fact.message) is not None
+    is_elsewhere = _VOLUME_ELSEWHERE.search(state.message) is not None
     if is_elsewhere:
         yield (
             "restore a node that can mount the volume: `kubectl describe pv` shows the required zone or node under "
             "Node Affinity"
         )
-    if not (lacks_volume or is_elsewhere) or "Insufficient" in fact.message:
+    if not (lacks_volume or is_elsewhere) or "Insufficient" in state.message:
         yield "add node capacity, or lower `resources`"
 
 
-def _image_setting(fact: PodFacts) -> str:
-    if _is_sentinel(fact):
+def _image_setting(state: PodFacts) -> str:
+    if _is_sentinel(state):
         # The setting's path differs between an instance's own Sentinels and a shared set.
         return "the Sentinels' `image`"
-    return "`image`" if fact.container in ("", SERVER_CONTAINER) else "`agent.image`"
+    return "`image`" if state.container in ("", SERVER_CONTAINER) else "`agent.image`"
 
 
-def _is_sentinel(fact: PodFacts) -> bool:
-    return isinstance(fact.member, Sentinel)
+def _is_sentinel(state: PodFacts) -> bool:
+    return isinstance(state.member, Sentinel)
 
 
-def _by_cause(facts: Sequence[PodFacts]) -> list[list[PodFacts]]:
+def _by_cause(states: Sequence[PodFacts]) -> list[list[PodFacts]]:
     causes: dict[tuple[str, ...], list[PodFacts]] = {}
-    for fact in facts:
-        if fact.reason:
-            causes.setdefault(_cause(fact), []).append(fact)
+    for state in states:
+        if state.reason:
+            causes.setdefault(_cause(state), []).append(state)
     return list(causes.values())
 
 
-def _cause(fact: PodFacts) -> tuple[str, ...]:
-    if fact.reason in _IMAGE_REASONS and fact.image:
-        return ("image", fact.container, fact.image)
-    return (fact.reason, fact.container, _VARIABLE_PARTS.sub("", fact.message))
+def _cause(state: PodFacts) -> tuple[str, ...]:
+    if state.reason in _IMAGE_REASONS and state.image:
+        return ("image", state.container, state.image)
+    return (state.reason, state.container, _VARIABLE_PARTS.sub("", state.message))
 
 
 def _describe_group(group: Sequence[PodFacts]) -> str:
     # Prefer the registry's error message to the uninformative one of ImagePullBackOff.
-    representative = next((fact for fact in group if fact.reason != "ImagePullBackOff"), group[0])
+    representative = next((state for state in group if state.reason != "ImagePullBackOff"), group[0])
     return f"{_names(group)}: {representative.reason}{f' ({representative.message})' if representative.message else ''}"
 
 
-def _names(facts: Sequence[PodFacts]) -> str:
-    names = [fact.pod for fact in facts]
+def _names(states: Sequence[PodFacts]) -> str:
+    names = [state.pod for state in states]
     more = f" and {len(names) - _NAMES_SHOWN} more" if len(names) > _NAMES_SHOWN else ""
     return ", ".join(names[:_NAMES_SHOWN]) + more
 
@@ -235,9 +237,9 @@ def _names(facts: Sequence[PodFacts]) -> str:
 def _condition(kind: str, failing: Sequence[PodFacts], fallback: str) -> Condition:
     if not failing:
         return Condition(kind, Status.TRUE, "AllPods")
-    unexplained = [fact for fact in failing if not fact.reason]
+    unexplained = [state for state in failing if not state.reason]
     lines = [*trouble(failing), *([_names(unexplained)] if unexplained else [])]
-    first = next((fact.reason for fact in failing if fact.reason), fallback)
+    first = next((state.reason for state in failing if state.reason), fallback)
     more = f"; and {len(lines) - _CAUSES_SHOWN} more causes" if len(lines) > _CAUSES_SHOWN else ""
     return Condition(kind, Status.FALSE, first, "; ".join(lines[:_CAUSES_SHOWN]) + more)
 

@@ -199,14 +199,14 @@ def decided_by(directory: Directory) -> Mapping[Member, Way]:
     return modes
 
 
-def on_lost_nodes(facts: Iterable[PodFacts], nodes: Iterable[Object]) -> list[PodFacts]:
-    """Return the facts with `NODE_LOST` and the node's own message for each Pod on a NotReady node."""
+def on_lost_nodes(states: Iterable[PodFacts], nodes: Iterable[Object]) -> list[PodFacts]:
+    """Return the states with `NODE_LOST` and the node's own message for each Pod on a NotReady node."""
     lost = dict(_lost_nodes(nodes))
     return [
-        replace(fact, reason=NODE_LOST, message=lost[fact.node], container="", image="", killed="")
-        if fact.node in lost
-        else fact
-        for fact in facts
+        replace(state, reason=NODE_LOST, message=lost[state.node], container="", image="", killed="")
+        if state.node in lost
+        else state
+        for state in states
     ]
 
 
@@ -261,7 +261,7 @@ class _MissingPods:
     _creation_errors: dict[str, str] = field(default_factory=dict[str, str])
 
     def state_of(self, member: Member, name: str, workload: Object | None) -> PodFacts:
-        """Return the facts of a missing Pod. `workload` is the StatefulSet `name`, or None if that does not exist."""
+        """Return the states of a missing Pod. `workload` is the StatefulSet `name`, or None if that does not exist."""
         pod = f"{name}-{member.ordinal}"
         absent = PodFacts(member, pod, "Absent", namespace=self.namespace)
         if workload is None:
@@ -474,19 +474,19 @@ def find_orphans(api: Api, namespace: str, name: str, is_ours: Callable[[str], b
     return sorted(orphan for orphan in unowned if orphan.workload in deleted)
 
 
-def with_orphans(api: Api, namespace: str, instance: str, facts: Sequence[PodFacts]) -> list[PodFacts]:
-    """Return the facts with `orphaned` set for Pods that outlived their StatefulSet. Raises KubeError on failure."""
-    deleted = {fact.pod.rpartition("-")[0] for fact in facts if fact.reason == NO_WORKLOAD}
+def with_orphans(api: Api, namespace: str, instance: str, states: Sequence[PodFacts]) -> list[PodFacts]:
+    """Return the states with `orphaned` set for Pods that outlived their StatefulSet. Raises KubeError on failure."""
+    deleted = {state.pod.rpartition("-")[0] for state in states if state.reason == NO_WORKLOAD}
     orphaned = (
         {orphan.pod for orphan in find_orphans(api, namespace, instance, deleted.__contains__)}
         if deleted
         else set[str]()
     )
     return [
-        replace(fact, orphaned=True, message=f"{fact.message}; the Pod is orphaned and is not queried")
-        if fact.pod in orphaned
-        else fact
-        for fact in facts
+        replace(state, orphaned=True, message=f"{state.message}; the Pod is orphaned and is not queried")
+        if state.pod in orphaned
+        else state
+        for state in states
     ]
 
 
@@ -521,14 +521,14 @@ class Placement:
     may_read: bool = True
 
 
-def placement_of(api: Api, facts: Sequence[PodFacts]) -> Placement:
+def placement_of(api: Api, states: Sequence[PodFacts]) -> Placement:
     """Return the nodes and zones of these Pods.
 
     Since Kubernetes 1.35, Pods carry their node's zone label. On older versions the zone is read from the Node, and
     stays unknown if RBAC forbids that. Raises KubeError for other API failures.
     """
-    nodes = {fact.member: fact.node for fact in facts if fact.node}
-    zones = {fact.node: fact.zone for fact in facts if fact.node and fact.zone}
+    nodes = {state.member: state.node for state in states if state.node}
+    zones = {state.node: state.zone for state in states if state.node and state.zone}
     try:
         zones |= zones_of(read_nodes(api, (name for name in nodes.values() if name not in zones)))
     except ApiForbidden:

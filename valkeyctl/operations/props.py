@@ -7,7 +7,14 @@ from dataclasses import dataclass, field, fields, replace
 from typing import Any
 
 from valkeyctl.dataplane.model import Migration
-from valkeyctl.kube.desired_state import ClusterSection, DesiredState, Members, ReplicationSection, SentinelConfig
+from valkeyctl.kube.desired_state import (
+    COMPUTED,
+    ClusterSection,
+    DesiredState,
+    Members,
+    ReplicationSection,
+    SentinelConfig,
+)
 from valkeyctl.kube.labels import CLUSTER, primary_service_name, replicas_service_name
 from valkeyctl.kube.serialization import JSON_KEY, decode, json_key
 
@@ -136,9 +143,9 @@ class Declaration(DesiredState):
     prefer_ordinal_zero: bool = False
     parallel_shards: int = 1
     handover: SwitchoverSpec | None = None
-    former_watch: SentinelConfig | None = None
-    new_layout: bool = False
-    more_memory: bool = False
+    former_watch: SentinelConfig | None = field(default=None, metadata=COMPUTED)
+    new_layout: bool = field(default=False, metadata=COMPUTED)
+    more_memory: bool = field(default=False, metadata=COMPUTED)
 
     @property
     def place(self) -> Place:
@@ -156,14 +163,10 @@ class Declaration(DesiredState):
         return Members(self.namespace, self.instance, self.replicas, self.port)
 
 
-#: The fields that the provider computes, and that a program therefore does not set.
-_COMPUTED = frozenset({"cluster", "replication", "layout", "formed", "former_watch", "new_layout", "more_memory"})
-
-
 def input_keys() -> tuple[str, ...]:
     """Return the inputs of `SlotAssignment` and `PrimaryAssignment`. A change of any of them requires an update."""
-    keys = (json_key(field) for record in (Declaration, ClusterSection, ReplicationSection) for field in fields(record))
-    return tuple(key for key in keys if key not in _COMPUTED)
+    records = (Declaration, ClusterSection, ReplicationSection)
+    return tuple(json_key(field) for record in records for field in fields(record) if field.metadata != COMPUTED)
 
 
 def checked_inputs(inputs: Props) -> Props:

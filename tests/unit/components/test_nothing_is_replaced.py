@@ -8,7 +8,7 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 import pytest
 
-from components import Connection, make
+from components import Connection, create_instance
 from components.args.defaults import INSTANCE_MODELS, to_args
 from tests.unit.components.recording import Program, Registered, record
 from valkeyctl.providers.agent_bundle import Bundle
@@ -126,7 +126,7 @@ def program(
         opts = pulumi.ResourceOptions(provider=kubernetes.Provider("mine", context="prod")) if own else None
         instance = INSTANCE_MODELS[architecture].model_validate(BASE | args | {"architecture": architecture})
         way = connection or (None if own else Connection(context="prod"))
-        return dict(make("sessions", to_args(instance, connection=way), opts).summary)
+        return dict(create_instance("sessions", to_args(instance, connection=way), opts).summary)
 
     return record(run)
 

@@ -18,7 +18,7 @@ from components import (
     ValkeyFailover,
     ValkeyReplica,
     ValkeySentinel,
-    make_all,
+    create_instances,
 )
 from components.args.instance import Amounts
 from components.args.sentinel import SentinelResources
@@ -322,7 +322,7 @@ def test_who_refers_to_sentinels_of_another_instance_comes_after_them() -> None:
     }
 
     def run() -> None:
-        made = make_all(instances, lambda _name: pulumi.ResourceOptions())
+        made = create_instances(instances, lambda _name: pulumi.ResourceOptions())
         assert list(made) == list(instances)
 
     seen = record(run)

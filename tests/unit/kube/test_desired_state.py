@@ -220,7 +220,7 @@ def test_a_field_added_to_the_record_is_an_input_and_reaches_the_agents(
         props.checked_inputs(news)
     monkeypatch.setattr(desired_state, "DesiredState", WithUsers)
     monkeypatch.setattr(status, "DesiredState", WithUsers)
-    monkeypatch.setattr(props, "Declaration", InputsWithUsers)
+    monkeypatch.setattr(props, Declaration.__name__, InputsWithUsers)
 
     assert props.changed(olds, props.checked_inputs(news), props.input_keys()) == ["users"]
     published = props.declaration_of(news).published(formed=False)

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import yaml
 
-from components import make
+from components import create_instance
 from components.args.defaults import INSTANCE_MODELS
 from policies.evaluate import evaluate, evaluate_stack
 from policies.model import Context, Resource
@@ -47,7 +47,7 @@ def resources_of(config: Config) -> list[Resource]:
 
     def program() -> None:
         for name, args in parsed.instances.items():
-            make(name, args)
+            create_instance(name, args)
 
     return [
         Resource(

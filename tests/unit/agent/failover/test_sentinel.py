@@ -32,7 +32,7 @@ def test_one_answer_that_does_not_come_is_no_leave_to_be_promoted_with_older_dat
     loading = {THIRD: MemberStatus(THIRD, Server.LOADING, data=NEWER, role=Role.REPLICA)}
     told = dict(loading)
     known = SimpleNamespace(
-        declared=SimpleNamespace(formed=True, persistent=True, sentinels=None),
+        declared=SimpleNamespace(formed=True, persistent=True, watch=None),
         members=(ME, SECOND, THIRD),
         others=(SECOND, THIRD),
         member_at=lambda _host: SECOND,

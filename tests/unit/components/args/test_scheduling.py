@@ -5,7 +5,7 @@ from typing import Any
 import pulumi
 import pytest
 
-from components import SentinelArgs, ValkeySentinel, make
+from components import SentinelArgs, ValkeySentinel, create_instance
 from components.args.defaults import INSTANCE_MODELS, to_args
 from tests.unit.components.recording import Program, record
 
@@ -31,7 +31,7 @@ OF_PODS = {
 
 def program(architecture: str, **said: Any) -> Program:
     instance = INSTANCE_MODELS[architecture].model_validate({"architecture": architecture, **said})
-    return record(lambda: dict(make("sessions", to_args(instance)).summary))
+    return record(lambda: dict(create_instance("sessions", to_args(instance)).summary))
 
 
 def placements(seen: Program) -> dict[str, dict[str, Any]]:
