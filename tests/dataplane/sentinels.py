@@ -20,7 +20,7 @@ from tests.dataplane.servers import LINES, PORT, READY_S, Server, binary, new_ad
 from valkeyctl.dataplane.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.plan import Round
-from valkeyctl.dataplane.sentinel.apply import SERVER_COMMANDS_NEEDED, converge, working
+from valkeyctl.dataplane.sentinel.apply import SERVER_COMMANDS_NEEDED, reconcile_sentinels, working
 from valkeyctl.dataplane.sentinel.model import (
     SENTINEL_COMMANDS_NEEDED,
     SENTINELS_AT_SERVERS,
@@ -215,7 +215,7 @@ class Dataset:
         may_go_on: Callable[[], None] = lambda: None,
     ) -> SentinelsView:
         """Reconcile the Sentinels to `spec`, and return the final observed state."""
-        return converge(
+        return reconcile_sentinels(
             spec,
             self.sentinel_directory,
             self.server_directory,

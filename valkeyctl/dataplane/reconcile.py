@@ -93,7 +93,7 @@ class Reconciler(Protocol[ViewT, StepT]):
         """Return the next plan, which is `Done` in the desired state. Pure."""
         ...
 
-    def carry_out(self, todo: Sequence[StepT]) -> Mapping[StepT, errors.ValkeyctlError]:
+    def carry_out(self, steps: Sequence[StepT], /) -> Mapping[StepT, errors.ValkeyctlError]:
         """Apply the steps and return the failed ones with their errors. Repeating an applied step is not an error.
 
         A step that failed with `errors.Unreachable` may still have taken effect; the next observation shows that.

@@ -371,7 +371,7 @@ def test_no_sentinel_is_evicted_where_another_is_lost_while_a_budget_refuses(
         return "The disruption budget sessions-sentinel needs 2 healthy pods and has 2 currently"
 
     stage.fake.budget = budget
-    with pytest.raises(DeadlineExceeded, match="sentinel-0 must answer"):
+    with pytest.raises(DeadlineExceeded, match="sentinel-0 must respond"):
         SentinelMonitorProvider().create({**set_declared(stage), "workload_revision": "r2", "timeout_s": 3.0})
     assert refused == [f"{PODS}/sessions-sentinel-2"]
     assert refused[0] in stage.fake.objects

@@ -330,7 +330,7 @@ def test_a_disk_that_fails_for_a_moment_is_not_taken_for_one_that_tells_nothing(
         held.request("t1")
         eventually(lambda: held.gate.hold_reason)
         held.telling.tale = primary_tale()
-        eventually(lambda: "s0-1 (server up) has a copy" in held.gate.hold_reason)
+        eventually(lambda: "s0-1 (server up) has data" in held.gate.hold_reason)
         assert held.permit == ""
 
 
@@ -469,7 +469,7 @@ def test_a_primary_that_can_not_load_its_data_waits_for_any_copy(tmp_path: Path)
     with held.running():
         fail(held, MAX_FAILED_STARTS)
         held.request("again")
-        eventually(lambda: "s0-1 (server up) has a copy" in held.gate.hold_reason)
+        eventually(lambda: "s0-1 (server up) has data" in held.gate.hold_reason)
         eventually(lambda: held.status_for(left, replica_tale()).data == Data())
         held.tales[OTHER] = promoted_tale()
         eventually(lambda: held.permit == "again")

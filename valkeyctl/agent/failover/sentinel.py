@@ -117,7 +117,7 @@ class SentinelMode:
         reported = self._parts.known.member_at(quorum.certain_host)
         if reported is None or reported == own:
             return reported == own
-        # Ask the reported primary whether it now follows this server. The local replica list is not proof: a server
+        # Query the reported primary whether it now follows this server. The local replica list is not proof: a server
         # that was frozen still lists replicas that have left it.
         status = self._parts.peers.ask([reported], PEER_TIMEOUT_S).get(reported)
         return status is not None and status.linked and status.upstream == own

@@ -29,7 +29,7 @@ from valkeyctl.dataplane.replication.election import ReplicationState, decide_pr
 from valkeyctl.dataplane.replication.model import PATIENCE_S, ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.observe import observe
 from valkeyctl.dataplane.replication.plan import Action, Demote, Promote, Switchover, plan
-from valkeyctl.dataplane.sentinel.apply import converge as reconcile_sentinels
+from valkeyctl.dataplane.sentinel.apply import reconcile_sentinels
 from valkeyctl.dataplane.sentinel.model import OPERATOR, SENTINEL, SentinelSpec, sentinel
 from valkeyctl.dataplane.sentinel.observe import observe as observe_sentinels
 from valkeyctl.dataplane.view import Condition, Phase, Unreachable
@@ -315,7 +315,7 @@ class SentinelReconciler:
             primary: The primary to monitor if the failover mode knows none.
             wanted: The member to switch over to, if any.
 
-        Raises as `dataplane.sentinel.apply.converge`.
+        Raises as `dataplane.sentinel.apply.reconcile_sentinels`.
         """
         sentinels = _desired_sentinels(state)
         spec = self._spec(state, sentinels, primary, wanted)

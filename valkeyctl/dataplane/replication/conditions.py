@@ -36,7 +36,7 @@ class ReplicationReport:
     """The phase and conditions of a replication group's servers.
 
     Attributes:
-        primary: The primary's Pod name, or "" if no primary responds or several cannot be told apart.
+        primary: The primary's Pod name, or "" if no primary responds or it is ambiguous.
         server_version: The distinct versions, such as "8.1.8, 9.1.2", or "" if no server responded.
     """
 

@@ -19,7 +19,7 @@ from valkeyctl.dataplane.replication.model import Lineage, ReplicationSpec, Repl
 from valkeyctl.dataplane.view import Absent, Role, Unreachable, Why
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Facts derived from one observation: the replication topology, whose data contains whose, and who may have more.
+# State derived from one observation: the replication topology, and which members have or may have the newest data.
 
 MOST_LAG_BYTES = 1 << 20
 """The maximum lag, in bytes, of a replica that counts as in sync. It covers only data in flight under load."""
@@ -33,7 +33,7 @@ ALIVE = NEEDS_INTERVENTION | {Why.ERROR_REPLY}
 
 @dataclass(frozen=True)
 class ReplicationState:
-    """A spec and an observation, with derived facts that are computed lazily and cached."""
+    """A spec and an observation, with derived values that are computed lazily and cached."""
 
     spec: ReplicationSpec
     view: ReplicationView

@@ -357,7 +357,7 @@ def working(
         yield SentinelWork(spec, sentinels, servers, (to_sentinels, to_servers), monitor_as)
 
 
-def converge(
+def reconcile_sentinels(
     spec: SentinelSpec,
     sentinels: Directory,
     servers: Directory,

@@ -1,6 +1,6 @@
 """The Sentinel planner: `SENTINEL MONITOR`, `SET`, `RESET`, `REMOVE` and switchover. Pure.
 
-The entry point is `plan`. Each rule reads the `SentinelState` `state` and adds steps, waits or problems to `builder`.
+The entry point is `plan`. Each rule reads the `SentinelState` and adds steps, waits or problems to `builder`.
 """
 
 from __future__ import annotations

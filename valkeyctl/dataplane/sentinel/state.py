@@ -63,11 +63,11 @@ def would_select(sentinel: SentinelView, wanted: KnownReplica) -> bool:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Facts derived from an observation: the primary, the Sentinels that agree on it, and their stale entries.
+# State derived from an observation: the primary, the Sentinels that agree on it, and their stale entries.
 
 
 class SentinelState:
-    """A spec and an observation, with the facts that the planner and the conditions derive from them. Pure."""
+    """A spec and an observation, with the values that the planner and the conditions derive from them. Pure."""
 
     def __init__(self, spec: SentinelSpec, view: SentinelsView) -> None:
         self.spec = spec

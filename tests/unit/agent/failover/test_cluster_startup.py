@@ -200,7 +200,7 @@ def test_a_log_waits_longer_where_there_was_a_vote_of_which_nobody_knows_the_out
 def test_newer_data_that_is_not_promoted_is_given_up_in_the_end_and_loudly(server: Server, patience_s: float) -> None:
     others = told(replica(snapshot(900), server=server))
     assert decide(primary(snapshot(400)), others, patience_s - 0.1) == Hold(
-        f"s0-1 (server {server}) has a copy (snapshot at offset 900), newer than its own data (snapshot at offset 400)",
+        f"s0-1 (server {server}) has data (RDB at offset 900) that is newer than the local data (RDB at offset 400)",
         patience_s,
     )
     late = decide(primary(snapshot(400)), others, patience_s)

@@ -152,7 +152,7 @@ def test_one_who_has_both_a_newer_owner_and_a_copy_ahead_waits_for_either() -> N
     assert isinstance(verdict, Hold)
     assert verdict.until_s == RULES.loading_s
     assert "s0-1 owns some of its slots" in verdict.why
-    assert "s0-2 (server loading) has a copy" in verdict.why
+    assert "s0-2 (server loading) has data" in verdict.why
 
 
 #: The same for a copy that has more and wasn't promoted so far, by what its agent tells of its data.

@@ -61,7 +61,7 @@ def test_a_former_primary_is_passed_over_until_it_has_copied_its_successor(monke
     decider = SentinelMode(cast("Parts", SimpleNamespace(log=None)), lambda _deadline: "")
     told: list[int] = []
     monkeypatch.setattr(decider, "_send", lambda _why, command: told.append(command[-1]))
-    monkeypatch.setattr(decider, "_ask_after", lambda _pause_s: None)
+    monkeypatch.setattr(decider, "_query_if_due", lambda _pause_s: None)
 
     def step(link: str, priority: int) -> None:
         info = f"role:slave\r\nmaster_link_status:{link}\r\nmaster_sync_in_progress:0\r\nslave_priority:{priority}\r\n"

@@ -246,13 +246,13 @@ class LeaseController:
         if spec is None or view is None:
             return {}
         at = {replica.at: replica for replica in view.replicas if replica.online}
-        found: dict[Member, ListedReplica] = {}
+        replicas: dict[Member, ListedReplica] = {}
         for member in spec.everybody:
             endpoint = self._endpoint_of(member)
             for host in (endpoint.host, endpoint.address):
                 if listed := at.get(Address(host, endpoint.port)):
-                    found[member] = listed
-        return found
+                    replicas[member] = listed
+        return replicas
 
     def _lease_state(self, state: ServerState) -> LeaseState:
         client, live = self.lease_client, of_dataset(state)
@@ -282,7 +282,7 @@ class LeaseController:
                 in_sync=self.in_sync,
                 candidates=self._persisted.candidates,
                 failsafe_until=self._persisted.failsafe_until,
-                stopping=self._now() < self.switchover_deadline,
+                switchover_on_stop=self._now() < self.switchover_deadline,
                 shutting_down=self.shutting_down,
                 retry_switchover_at=self._retry_switchover_at,
                 disk_switchover_at=self._disk_switchover_at,
@@ -350,10 +350,10 @@ class LeaseController:
         return replace(self._status(state), promises_s=granted_s)
 
     def _grant_failsafe(self, requester: LeasePeerStatus, state: ServerState) -> float:
-        """Promise not to take over, and return the promised seconds; 0 is a refusal.
+        """Grant failsafe mode by promising not to take over. Return the granted seconds; 0 is a refusal.
 
-        A promise and a promotion exclude each other under the fence's lock. A member with an armed fence may be
-        promoted at any moment, so it refuses; a member that has promised is not promoted (`_may_promote`). The promise
+        A grant and a promotion exclude each other under the fence's lock. A member with an armed fence may be
+        promoted at any moment, so it refuses; a member that has granted is not promoted (`_may_promote`). The grant
         is persisted before it is sent, so that it survives a restart of the agent.
         """
         with self.fence.lock:
@@ -464,7 +464,7 @@ class LeaseController:
     def _request_failsafe(self, lease_state: LeaseState) -> None:
         """Extend the deadline without the API server if every other candidate promises not to take over.
 
-        The new deadline counts from before the request and ends `KILL_MARGIN_S` before the shortest promise does.
+        The new deadline counts from before the request and ends `KILL_MARGIN_S` before the shortest grant does.
         """
         requested_at = self._failsafe_at = self._now()
         others = lease_state.others

@@ -96,9 +96,9 @@ def _until(text: str) -> float | None:
 # State that must survive a restart of the agent: the holder token, the failsafe grant and the candidates.
 #
 # The file is on the in-memory volume that the agent and the server share, so a replacement Pod starts without it.
-# Losing a promise that way is safe: the new Pod has a new token and waits for the Lease to expire before taking it,
-# which outlasts any promise of its predecessor. It skips that wait if its predecessor was the only member and
-# transferred the Lease to it, and in that case there was no peer to make a promise to.
+# Losing a grant that way is safe: the new Pod has a new token and waits for the Lease to expire before taking it,
+# which outlasts any grant of its predecessor. It skips that wait if its predecessor was the only member and
+# transferred the Lease to it, and in that case there was no peer to grant it to.
 
 STATE_FILE = "lease-state.json"
 

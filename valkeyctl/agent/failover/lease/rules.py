@@ -182,7 +182,7 @@ def _start_switchover(state: LeaseState) -> Action | None:
         return None
     # Follow only the request in the Lease. The cached spec can be stale and would undo a switchover by `pulumi up`.
     requested = None if state.lease.wish == state.me.member else state.lease.wish
-    any_target = state.stopping or state.lease.wishes_any or state.me.member not in state.spec.members
+    any_target = state.switchover_on_stop or state.lease.wishes_any or state.me.member not in state.spec.members
     disk_fails = _needs_disk_switchover(state)
     if not any_target and not disk_fails and requested not in state.in_sync:
         return None
@@ -379,7 +379,7 @@ def _transfer_after_exit(state: LeaseState, lease: PrimaryLease, spec: Replicati
     does for the first holder. Its replacement has a new token and would otherwise wait for the Lease to expire,
     although no other server can accept writes.
     """
-    if state.stopping and not state.others and spec.members == (state.me.member,):
+    if state.switchover_on_stop and not state.others and spec.members == (state.me.member,):
         replacement = HolderIdentity(state.me.member)
         return (
             Idle()
@@ -417,7 +417,7 @@ def as_follower(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) -
 
 
 def _may_acquire(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) -> bool:
-    """Return whether this member may take the Lease: it has expired, lists this member, and no promise forbids it.
+    """Return whether this member may take the Lease: it has expired, lists this member, and no grant forbids it.
 
     A deleted Lease may not be taken, because its last holder may differ from the one that this member last read.
     """

@@ -224,8 +224,8 @@ class LeaseState:
         peers: The statuses that the peers just returned; None if they have not been queried.
         in_sync: The replicas that were in sync when the local server was last observed as the primary.
         candidates: The members that may take the Lease from this holder.
-        failsafe_until: Until when this member has promised not to take over.
-        stopping: Whether the local server is about to stop and should switch over first.
+        failsafe_until: Until when this member has granted failsafe mode, and so must not take over.
+        switchover_on_stop: Whether the local server is about to stop and should switch over first.
         shutting_down: Whether the local server is about to stop without a switchover and must not accept writes.
         retry_switchover_at: The earliest time to retry a failed switchover.
         disk_switchover_at: When the local server last switched over while its disk was failing.
@@ -256,7 +256,7 @@ class LeaseState:
     in_sync: frozenset[Member] = field(default_factory=frozenset[Member])
     candidates: frozenset[Member] = field(default_factory=frozenset[Member])
     failsafe_until: float = 0.0
-    stopping: bool = False
+    switchover_on_stop: bool = False
     shutting_down: bool = False
     retry_switchover_at: float = float("-inf")
     disk_switchover_at: float = float("-inf")
@@ -272,7 +272,7 @@ class LeaseState:
 
     @property
     def others(self) -> frozenset[Member]:
-        """Return the members whose promises failsafe mode requires."""
+        """Return the members whose grants failsafe mode requires."""
         return self.candidates - {self.me.member}
 
     @property

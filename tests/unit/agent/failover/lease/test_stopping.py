@@ -87,5 +87,5 @@ def test_it_takes_no_more_writes_before_it_saves(tmp_path: Path, stop: Callable[
 def test_one_that_may_take_no_writes_is_not_waited_for(tmp_path: Path) -> None:
     """It has nothing to hand over, and may hang for good."""
     primacy, began_at = primacy_of(tmp_path, Busy(), "replica\n"), time.monotonic()
-    assert primacy.hand_over(began_at + LONG_WAIT_S) == "the server is unresponsive"
+    assert primacy.hand_over(began_at + LONG_WAIT_S) == "switchover skipped: the server is unresponsive"
     assert time.monotonic() - began_at < TIMEOUT_S
