@@ -132,7 +132,7 @@ def test_without_a_word_of_an_agent_its_log_is_pointed_to(scene: Scene) -> None:
 def test_a_setting_that_the_server_does_not_have_differs(scene: Scene) -> None:
     declaration = replace(scene.session.declaration, live_settings={**DECLARED, "new-thing": "1"})
     scene.session = replace(scene.session, declaration=declaration)
-    with pytest.raises(SettingsDiffer, match="s0-0 has nothing for new-thing"):
+    with pytest.raises(SettingsDiffer, match="new-thing on s0-0 is not reported"):
         scene.check()
 
 
@@ -140,7 +140,7 @@ def test_a_pod_of_the_former_template_is_only_warned_of(scene: Scene) -> None:
     scene.tell(SECOND, hz="50")
     scene.outdate(SECOND)
     (warning,) = scene.check()
-    assert "s0-1 has '50' for hz" in warning
+    assert "hz on s0-1 is '50'" in warning
     assert "replaced" in warning
     scene.tell(FIRST, hz="50")
     with pytest.raises(SettingsDiffer) as raised:
