@@ -1,13 +1,12 @@
 """The dynamic resources. The only package of `valkeyctl` that imports Pulumi; its import paths are permanent."""
 
 from valkeyctl.providers.agent_bundle import AgentCode
-from valkeyctl.providers.assignment import PrimaryAssignment, SlotAssignment
+from valkeyctl.providers.assignment import PrimaryAssignment, ShardGuard, SlotAssignment
 from valkeyctl.providers.base import Connection
 from valkeyctl.providers.namespace import Namespace
 from valkeyctl.providers.password import Password
 from valkeyctl.providers.preflight import Preflight
 from valkeyctl.providers.sentinels import SentinelMonitor
-from valkeyctl.providers.shard_guard import ShardGuard
 
 __all__ = [
     "AgentCode",

@@ -1,5 +1,7 @@
 """The dynamic resources that reconcile an instance: `SlotAssignment` for a cluster, otherwise `PrimaryAssignment`.
 
+`ShardGuard` keeps Pulumi from deleting a shard before `SlotAssignment` has drained it.
+
 Modules that need a Valkey or Kubernetes client are imported on first use, because the program imports this module too
 but never calls a provider.
 """
@@ -7,7 +9,7 @@ but never calls a provider.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -19,7 +21,15 @@ from valkeyctl.dataplane.slots import EMPTY, SlotSet
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.operations import preview
 from valkeyctl.operations.preflight.immutable import ROLLING_KEYS, planned_inputs, refuse_nobody
-from valkeyctl.operations.props import changed, checked_inputs, declaration_of, input_keys, is_unknown, place_of
+from valkeyctl.operations.props import (
+    CONNECTION_KEYS,
+    changed,
+    checked_inputs,
+    declaration_of,
+    input_keys,
+    is_unknown,
+    place_of,
+)
 from valkeyctl.providers.base import Connection, Props, Provider, options
 from valkeyctl.providers.pulumi_compat import engine, requested_urn
 
@@ -274,3 +284,57 @@ class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignme
             "secret_name": None,
         }
         super().__init__(PrimaryAssignmentProvider(), name, props, options(opts))
+
+
+class ShardGuardProvider(Provider):
+    """The provider of ShardGuard. Pulumi pickles it by reference, so its import path must not change."""
+
+    def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
+        """Replace the guard if it is for another shard. Update it if the credentials or the connection changed."""
+        replaces = changed(olds, news, ("namespace", "instance", "shard"))
+        differs = changed(olds, news, ("credentials", *CONNECTION_KEYS))
+        return dynamic.DiffResult(changes=bool(replaces or differs), replaces=replaces)
+
+    def create_it(self, props: Props) -> dynamic.CreateResult:
+        """Record the inputs. The guard creates no Kubernetes object."""
+        return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}/s{int(props['shard'])}", dict(props))
+
+    def update_it(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
+        """Record the new inputs."""
+        return dict(news)
+
+    def delete_it(self, props: Props) -> None:
+        """Return if the shard can be deleted safely, and otherwise raise ShardStillNeeded. Read-only."""
+        from valkeyctl.operations.scale_in import require_release
+
+        credentials = props.get("credentials")
+        require_release(place_of(props), int(props["shard"]), credentials, waiting=engine().waiting)
+
+
+class ShardGuard(dynamic.Resource, module="valkey", name="ShardGuard"):
+    """A deletion guard for one shard. It depends on the shard's StatefulSet, so Pulumi must delete it first.
+
+    Its deletion fails while the shard owns or imports slots or holds keys, or while that cannot be determined. The
+    exception is a destroy of the whole instance, which `SlotAssignment` has recorded in the status ConfigMap by then.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        connection: Connection,
+        namespace: pulumi.Input[str],
+        instance: pulumi.Input[str],
+        shard: int,
+        credentials: Mapping[str, pulumi.Input[str] | None] | None = None,
+        opts: pulumi.ResourceOptions | None = None,
+    ) -> None:
+        """Declare the guard. `credentials` is `{"user", "secretName", "key"}`, or None if the servers need no AUTH."""
+        props: dict[str, Any] = {
+            **connection.props(),
+            "namespace": namespace,
+            "instance": instance,
+            "shard": shard,
+            "credentials": dict(credentials) if credentials is not None else None,
+        }
+        super().__init__(ShardGuardProvider(), name, props, options(opts))

@@ -68,7 +68,7 @@ connections, urns = KnownConnections(), KnownUrns()
 
 
 class Provider(dynamic.ResourceProvider):
-    """Base provider. Subclasses implement the methods that end in `_it`, which have Pulumi's semantics."""
+    """Base provider. Subclasses implement the hooks below, which have the semantics of Pulumi's methods."""
 
     # The pickle holds only a class name, so making it secret would only add noise to every diff.
     serialize_as_secret_always: bool = False

@@ -231,7 +231,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             "settings": dict(settings) if settings is not None else None,
             "start": dict(start) if start is not None else None,
             # Not compared in `diff`, because a change to it alone does not require another dry run.
-            "trial_placement": dict(trial_placement) if trial_placement is not None else None,
+            "dry_run_placement": dict(trial_placement) if trial_placement is not None else None,
             "version": version,
             "replicas": replicas,
             "shards": shards,

@@ -158,7 +158,7 @@ def test_a_server_is_started_only_where_something_changed(fake: FakeApi, change:
 def test_its_pod_runs_where_the_instance_s_do_which_is_no_reason_to_start_one(fake: FakeApi) -> None:
     node = TrialNode(fake, lambda _spec: ended(0))
     placement = {"nodeSelector": {"disk": "ssd"}, "imagePullSecrets": [{"name": "registry"}]}
-    placed = {**starting(fake), "trial_placement": placement}
+    placed = {**starting(fake), "dry_run_placement": placement}
     PreflightProvider().update("valkey/sessions", starting(fake), placed)
     assert node.jobs == []
     PreflightProvider().create(placed)

@@ -21,9 +21,8 @@ from valkeyctl.kube.client import connect
 from valkeyctl.kube.desired_state import DesiredState, read_desired_state
 from valkeyctl.operations import pause
 from valkeyctl.operations.progress import UpdateFailed
-from valkeyctl.providers.assignment import SlotAssignmentProvider
+from valkeyctl.providers.assignment import ShardGuardProvider, SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
-from valkeyctl.providers.shard_guard import ShardGuardProvider
 
 __all__ = ["scene"]
 

@@ -32,8 +32,7 @@ from valkeyctl.operations import drift, pod_wait
 from valkeyctl.operations.progress import UpdateFailed
 from valkeyctl.operations.scale_in import ShardStillNeeded
 from valkeyctl.operations.topology import cluster as topology
-from valkeyctl.providers.assignment import SlotAssignmentProvider
-from valkeyctl.providers.shard_guard import ShardGuardProvider
+from valkeyctl.providers.assignment import ShardGuardProvider, SlotAssignmentProvider
 
 OWNER, PASSWORD = "acme/valkey/prod/sessions", "very-secret-password"
 SECRET = "/api/v1/namespaces/valkey/secrets/sessions-auth"  # noqa: S105 - a path

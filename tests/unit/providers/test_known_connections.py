@@ -8,9 +8,9 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
 from tests.unit.providers.test_providers import OWNER, SECRET, props
 from valkeyctl.providers import base
+from valkeyctl.providers.assignment import ShardGuardProvider
 from valkeyctl.providers.password import PasswordProvider
 from valkeyctl.providers.replace_guard import KnownConnections
-from valkeyctl.providers.shard_guard import ShardGuardProvider
 
 
 def test_what_goes_is_reached_as_what_stays(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:

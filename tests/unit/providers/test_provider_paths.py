@@ -27,7 +27,7 @@ PROVIDERS = {
     "pulumi-python:dynamic/valkey:Password": "valkeyctl.providers.password.PasswordProvider",
     "pulumi-python:dynamic/valkey:Preflight": "valkeyctl.providers.preflight.PreflightProvider",
     "pulumi-python:dynamic/valkey:SentinelMonitor": "valkeyctl.providers.sentinels.SentinelMonitorProvider",
-    "pulumi-python:dynamic/valkey:ShardGuard": "valkeyctl.providers.shard_guard.ShardGuardProvider",
+    "pulumi-python:dynamic/valkey:ShardGuard": "valkeyctl.providers.assignment.ShardGuardProvider",
     "pulumi-python:dynamic/valkey:SlotAssignment": "valkeyctl.providers.assignment.SlotAssignmentProvider",
 }
 #: Base classes, which are never stored in state.

@@ -21,13 +21,12 @@ from valkeyctl.operations.preflight.immutable import ChangeRefused
 from valkeyctl.operations.teardown import REMEMBERED_ANNOTATION
 from valkeyctl.providers import assignment
 from valkeyctl.providers.agent_bundle import AgentCodeProvider
-from valkeyctl.providers.assignment import PrimaryAssignmentProvider, SlotAssignmentProvider
+from valkeyctl.providers.assignment import PrimaryAssignmentProvider, ShardGuardProvider, SlotAssignmentProvider
 from valkeyctl.providers.base import Provider
 from valkeyctl.providers.namespace import NamespaceProvider
 from valkeyctl.providers.password import PasswordProvider
 from valkeyctl.providers.preflight import PreflightProvider
 from valkeyctl.providers.sentinels import SentinelMonitorProvider
-from valkeyctl.providers.shard_guard import ShardGuardProvider
 
 OWNER, OTHER = "acme/valkey/prod/sessions", "acme/valkey/dev/sessions"
 NAMESPACE = "/api/v1/namespaces/valkey"

@@ -24,7 +24,8 @@ VOLUME = {"size": "1Gi"}
 ANY_KEY = f"unknown key; valid keys: {', '.join(sorted(keys_of('cluster')))}"
 DEFAULTS = "must be a map; use `{}` for an instance with all defaults"
 ARCHITECTURES = (
-    "must be cluster, failover, replica; use failover for Sentinels, or replica with `replicas: 0` for a single server"
+    "must be one of cluster, failover, replica; use failover for Sentinels, or replica with `replicas: 0` for a "
+    "single server"
 )
 LABEL = "must be a label key, such as disk or example.com/disk, with at most 63 characters after the slash"
 VALUE = (
@@ -187,7 +188,7 @@ BAD: dict[str, Bad] = {
     ),
     "slots that are none": _bad(
         {"slots": {**THIRDS, "1": "a-b"}},
-        """.slots.1 = "a-b": 'a-b' is not a slot or a range of slots. Write "0-5460,7000".""",
+        """.slots.1 = "a-b": 'a-b' is not a slot or a range of slots. Use the format "0-5460,7000".""",
     ),
     "slots beyond the last": _bad(
         {"slots": {**THIRDS, "2": "10923-16384"}},
@@ -198,7 +199,8 @@ BAD: dict[str, Bad] = {
     ),
     "a gap": _bad(
         {"slots": {**THIRDS, "1": "5461-10000"}},
-        ".slots = {…}: must assign every slot from 0 to 16383 exactly once: slots 10001-10922 are not assigned",
+        ".slots = {…}: must assign every slot from 0 to 16383 exactly once: slots 10001-10922 are not assigned to any "
+        "shard",
     ),
     "an overlap": _bad(
         {"slots": {**THIRDS, "1": "5460-10922"}},

@@ -93,7 +93,9 @@ BAD_DATASETS: dict[str, Bad] = {
     # Sentinels.
     "an even number of Sentinels": _sentinel({"replicas": 4}, f".replicas = 4: {ODD}"),
     "a single Sentinel": _sentinel({"replicas": 1}, f".replicas = 1: {ODD}"),
-    "quorum of more than there are": _sentinel({"quorum": 5}, ".quorum = 5: there are 3 Sentinels"),
+    "quorum of more than there are": _sentinel(
+        {"quorum": 5}, ".quorum = 5: must not exceed the number of Sentinels, 3"
+    ),
     "quorum of a minority": _sentinel(
         {"replicas": 5, "quorum": 2},
         ".quorum = 2: a majority of 5 is 3; set allowSmallQuorum: true to allow a smaller quorum",
@@ -115,8 +117,8 @@ BAD_DATASETS: dict[str, Bad] = {
     ),
     "reference to an address": _sentinel(
         {"reference": {"name": "10.0.0.1"}},
-        '.reference.name = "10.0.0.1": an instance\'s name is a DNS label: small letters, digits and hyphens, a letter '
-        "first, no hyphen last",
+        '.reference.name = "10.0.0.1": an instance name must be a DNS label: lowercase letters, digits and '
+        "hyphens, starting with a letter and not ending with a hyphen",
     ),
     "Sentinels without memory": _sentinel(
         {"resources": {"limits": {"memory": "8Mi"}}}, '.resources.limits.memory = "8Mi": a Sentinel needs at least 16Mi'

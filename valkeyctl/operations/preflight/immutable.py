@@ -317,14 +317,16 @@ def refuse_nobody(news: Props) -> None:
     replicas, pinned, switchover = int(news["replicas"]), news.get("primary_ordinal"), handover_of(news)
     if pinned is not None and switchover is not None:
         raise ChangeRefused(
-            "both `primary` and `handover` are declared: the one says where the role stays, the other moves it once",
+            "`primary` and `handover` are mutually exclusive",
             where="handover",
-            remedy="Declare one of them.",
+            cause="`primary` pins the primary, which would undo the switchover",
+            remedy="Remove one of the two keys.",
         )
     for where, ordinal in (("primary", pinned), ("handover.to", switchover.to if switchover else None)):
         if ordinal is not None and not 0 <= int(ordinal) <= replicas:
             raise ChangeRefused(
-                f"there is no member {int(ordinal)}: with {replicas} replicas the ordinals are 0 to {replicas}",
+                f"there is no member {int(ordinal)}",
                 where=where,
-                remedy="Name one of them.",
+                cause=f"with {replicas} replicas, the ordinals are 0 to {replicas}",
+                remedy=f"Set `{where}` to an ordinal in that range.",
             )

@@ -81,7 +81,7 @@ def dry_run_config(olds: Props, news: Props, engine: Engine) -> None:
         image=str(start.get("image") or ""),
         at_start=settings_of(start),
         cluster=not is_replication_group(news),
-        placement=news.get("trial_placement") or {},
+        placement=news.get("dry_run_placement") or {},
     )
     dry_run(place_of(news), spec, live=live, at_start=at_start, engine=engine)
 

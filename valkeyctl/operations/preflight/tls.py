@@ -61,8 +61,7 @@ def check_certificates(place: Place, tls: Props, engine: Engine, *, planning: bo
     if missing_services := [name for name in services if name in result.lacking]:
         engine.warn(
             f"{CONFIG_PATH}: the certificate is not valid for {few(missing_services)}; clients that verify host names "
-            "will "
-            "reject it"
+            "will reject it"
         )
     if result.refused_by_some:
         engine.warn(

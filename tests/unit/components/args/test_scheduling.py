@@ -65,7 +65,7 @@ def test_so_may_a_set_by_itself() -> None:
 
 
 def test_the_pod_that_tries_settings_goes_there_too() -> None:
-    told = program("replica", **SAID, config={"hz": 20})["Preflight sessions"].inputs["trial_placement"]
+    told = program("replica", **SAID, config={"hz": 20})["Preflight sessions"].inputs["dry_run_placement"]
     first = {"key": "dedicated", "operator": "Equal", "value": "valkey", "effect": "NoExecute"}
     # Nobody is driven away for it.
     assert told == {
@@ -73,4 +73,4 @@ def test_the_pod_that_tries_settings_goes_there_too() -> None:
         "tolerations": [first, {"operator": "Exists"}],
         "imagePullSecrets": OF_PODS["imagePullSecrets"],
     }
-    assert "trial_placement" not in program("replica", config={"hz": 20})["Preflight sessions"].inputs
+    assert "dry_run_placement" not in program("replica", config={"hz": 20})["Preflight sessions"].inputs

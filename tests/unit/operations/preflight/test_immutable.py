@@ -356,7 +356,7 @@ def test_the_same_holds_for_volumes_of_sentinels(change: tuple[dict[str, Any], d
     ("key", "told", "remedy"),
     [
         ("namespace", "from namespace former to other", "pulumi destroy"),
-        ("instance", "called former, and other is declared", "Rename the component back to former"),
+        ("instance", "rename the instance from former to other", "Rename the component back to former"),
     ],
 )
 def test_an_instance_is_not_replaced_by_an_empty_one_elsewhere(key: str, told: str, remedy: str) -> None:
