@@ -150,7 +150,7 @@ def _describe_volumes(count: int) -> str:
     return "its volume" if count == 1 else f"their {count} volumes"
 
 
-def pause(place: Place, desired: Pausing, engine: Engine, tell: Callable[[str], None]) -> None:
+def pause(place: Place, desired: Pausing, engine: Engine, show_progress: Callable[[str], None]) -> None:
     """Prepare all running members to stop in any order without losing a write. Idempotent.
 
     On return, writes are paused for at most `WRITE_PAUSE_S` seconds. Does nothing if the instance has never been Ready.
@@ -159,7 +159,7 @@ def pause(place: Place, desired: Pausing, engine: Engine, tell: Callable[[str], 
 
     def progress(report: Progress) -> None:
         if not report.ready:  # Ready would mislead here: these loops do not reconcile the desired state.
-            tell(f"preparing to pause: {report.text}")
+            show_progress(f"preparing to pause: {report.text}")
 
     with ExitStack() as stack:
         instance = _connect(place, desired, progress, stack)
@@ -170,15 +170,15 @@ def pause(place: Place, desired: Pausing, engine: Engine, tell: Callable[[str], 
         for step in put_back_labels(live.api, pod_facts(live.directory, sorted(instance.members))):
             engine.info(step.message)
         in_sync = _await_in_sync(instance, engine)
-        lease = stack.enter_context(hold_for_up(live.api, place, engine, tell))
+        lease = stack.enter_context(hold_for_up(live.api, place, engine, show_progress))
 
-        def may_go_on() -> None:
+        def check_interrupted() -> None:
             engine.require()
             lease.check()
 
         _publish_paused(live.api, place, paused=True)
         try:
-            _quiesce(instance, in_sync, desired.settings, may_go_on)
+            _quiesce(instance, in_sync, desired.settings, check_interrupted)
         except ValkeyctlError as error:
             # The agents revert the directives, because they differ from the ConfigMap.
             with suppress(ValkeyctlError):  # A failed cleanup must not hide the original error.
@@ -189,7 +189,7 @@ def pause(place: Place, desired: Pausing, engine: Engine, tell: Callable[[str], 
     engine.info(f"paused writes, and replicas have caught up: {_describe_pods(len(instance.members))} can stop")
 
 
-def wake(place: Place, desired: Pausing, engine: Engine, tell: Callable[[str], None]) -> None:
+def wake(place: Place, desired: Pausing, engine: Engine, show_progress: Callable[[str], None]) -> None:
     """Clear the pause flag before the Pods start, so that their agents may reconcile again. Idempotent.
 
     Servers that are still running after an interrupted pause resume accepting writes. Raises LeaseHeld, Interrupted or
@@ -200,7 +200,7 @@ def wake(place: Place, desired: Pausing, engine: Engine, tell: Callable[[str], N
         return
     api = api_of(place, patience_s=_API_RETRY_S)
     live = present(place, port=desired.port, credentials=desired.credentials, patience_s=_API_RETRY_S)
-    with hold_for_up(api, place, engine, tell):
+    with hold_for_up(api, place, engine, show_progress):
         _publish_paused(api, place, paused=False)
         if live is not None:
             release_writes(live.dialer, live.directory())
@@ -213,7 +213,9 @@ def _await_in_sync(instance: _PauseTopology[ViewT], engine: Engine) -> frozenset
     servers but no reachable primary, because their data may not be on any volume.
     """
     try:
-        instance.wait_for_sync(instance.members, exactly=False, timeout_s=SYNC_TIMEOUT_S, may_go_on=engine.require)
+        instance.wait_for_sync(
+            instance.members, exactly=False, timeout_s=SYNC_TIMEOUT_S, check_interrupted=engine.require
+        )
     except DeadlineExceeded as error:
         view = instance.observe()
         shards = instance.shards_without_primary(view)
@@ -235,7 +237,7 @@ def _quiesce(
     instance: _PauseTopology[ViewT],
     members: frozenset[Member],
     settings: Mapping[str, str],
-    may_go_on: Callable[[], None],
+    check_interrupted: Callable[[], None],
 ) -> None:
     """Disable failover, pause writes, wait for the replicas to catch up, and check that the disks are writable."""
     live = instance.live
@@ -243,12 +245,12 @@ def _quiesce(
     def endpoints() -> dict[Member, Endpoint]:
         return {member: endpoint for member, endpoint in live.directory().items() if member in members}
 
-    may_go_on()
+    check_interrupted()
     if settings.get("appendonly") == "yes":
         _require_complete_aof(live.dialer, endpoints())
     directives = {name: settings[name] for name in _SHUTDOWN_DIRECTIVES if name in settings}
     _refuse_on_problems(tell_settings(live.dialer, endpoints(), directives))
-    primaries = _pause_primaries(instance, members, may_go_on)
+    primaries = _pause_primaries(instance, members, check_interrupted)
     _refuse_on_problems(disk_troubles(live.dialer, primaries))
     if instance.may_promote_on_shutdown:
         # The replicas have caught up, so writes can be paused on them too. The last one to stop may have been promoted
@@ -275,7 +277,7 @@ def _require_complete_aof(dialer: Dialer, endpoints: Mapping[Member, Endpoint]) 
 
 
 def _pause_primaries(
-    instance: _PauseTopology[ViewT], members: frozenset[Member], may_go_on: Callable[[], None]
+    instance: _PauseTopology[ViewT], members: frozenset[Member], check_interrupted: Callable[[], None]
 ) -> Mapping[Member, Endpoint]:
     """Pause writes on the primaries, wait for their replicas among `members` to catch up, and return the primaries.
 
@@ -286,10 +288,12 @@ def _pause_primaries(
     paused: dict[Member, Endpoint] = {}
     for _ in range(_WRITE_PAUSE_ATTEMPTS):
         paused |= primaries
-        may_go_on()
+        check_interrupted()
         _refuse_on_problems(hold_writes(instance.live.dialer, paused, for_s=WRITE_PAUSE_S))
         try:
-            view = instance.wait_for_sync(members, exactly=True, timeout_s=CATCH_UP_TIMEOUT_S, may_go_on=may_go_on)
+            view = instance.wait_for_sync(
+                members, exactly=True, timeout_s=CATCH_UP_TIMEOUT_S, check_interrupted=check_interrupted
+            )
         except DeadlineExceeded as error:
             raise Blocked(
                 f"cannot pause: the replicas did not catch up within {CATCH_UP_TIMEOUT_S:.0f} s of CLIENT PAUSE",
@@ -344,7 +348,7 @@ class _PauseTopology(Protocol[ViewT]):
         ...
 
     def wait_for_sync(
-        self, members: frozenset[Member], *, exactly: bool, timeout_s: float, may_go_on: Callable[[], None]
+        self, members: frozenset[Member], *, exactly: bool, timeout_s: float, check_interrupted: Callable[[], None]
     ) -> ViewT:
         """Wait until `members` are in sync, with equal offsets if `exactly` is set. Raises DeadlineExceeded."""
         ...
@@ -391,7 +395,7 @@ class _ClusterPause:
         return self.live.look()
 
     def wait_for_sync(
-        self, members: frozenset[Member], *, exactly: bool, timeout_s: float, may_go_on: Callable[[], None]
+        self, members: frozenset[Member], *, exactly: bool, timeout_s: float, check_interrupted: Callable[[], None]
     ) -> View:
         return converge(
             self.live.spec,
@@ -399,7 +403,7 @@ class _ClusterPause:
             self.live.dialer,
             deadline_s=timeout_s,
             progress=self.progress,
-            may_go_on=may_go_on,
+            may_go_on=check_interrupted,
             decide=lambda spec, view: plan_pause(spec, view, members=members, exactly=exactly),
         )
 
@@ -427,7 +431,7 @@ class _GroupPause:
         return self.live.look().view
 
     def wait_for_sync(
-        self, members: frozenset[Member], *, exactly: bool, timeout_s: float, may_go_on: Callable[[], None]
+        self, members: frozenset[Member], *, exactly: bool, timeout_s: float, check_interrupted: Callable[[], None]
     ) -> ReplicationView:
         return converge_group(
             self.live.spec,
@@ -435,7 +439,7 @@ class _GroupPause:
             self.live.dialer,
             deadline_s=timeout_s,
             progress=self.progress,
-            may_go_on=may_go_on,
+            may_go_on=check_interrupted,
             decide=lambda spec, view: plan_group_pause(
                 informed_of(view, self.mode, spec), view, members=members, exactly=exactly
             ),

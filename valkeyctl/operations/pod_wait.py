@@ -207,7 +207,9 @@ def put_back_sizes(directory: Directory, members: Collection[Member]) -> list[Co
     return steps
 
 
-def make_room(directory: Directory, state: ClusterState, *, sure_after_s: float = PATIENCE_S) -> list[CompletedStep]:
+def scale_down_drained_shards(
+    directory: Directory, state: ClusterState, *, sure_after_s: float = PATIENCE_S
+) -> list[CompletedStep]:
     """Scale the StatefulSets of drained shards to zero, and return one step for each. Idempotent.
 
     This is needed in two cases:

@@ -88,7 +88,7 @@ def roles_that_move(place: Place, desired: ReplicaScaleIn) -> list[str]:
     return []
 
 
-def retreat(place: Place, desired: ReplicaScaleIn, engine: Engine, tell: Callable[[str], None]) -> None:
+def retreat(place: Place, desired: ReplicaScaleIn, engine: Engine, show_progress: Callable[[str], None]) -> None:
     """Switch over all primaries on departing members, under the instance's Lease. Idempotent.
 
     Raises Blocked if no remaining member can take over in time, and LeaseHeld, Interrupted or KubeError.
@@ -96,7 +96,7 @@ def retreat(place: Place, desired: ReplicaScaleIn, engine: Engine, tell: Callabl
     instance = _connect(place, desired, api_retry_s=_API_RETRY_S)
     if instance is None:
         return
-    with _under_lease(instance.api, place, engine, tell) as context:
+    with _under_lease(instance.api, place, engine, show_progress) as context:
         try:
             instance.move_primaries(context)
         except DeadlineExceeded as error:
@@ -115,11 +115,11 @@ def _scale_in_blocked(place: Place, replicas: int, cause: str) -> Blocked:
 
 @dataclass(frozen=True)
 class _Context:
-    """The callbacks of a step that holds the instance's Lease. `may_go_on` raises if the step must stop."""
+    """The callbacks of a step that holds the instance's Lease. `check_interrupted` raises if the step must stop."""
 
     engine: Engine
     show_progress: Callable[[str], None]
-    may_go_on: Callable[[], None]
+    check_interrupted: Callable[[], None]
 
     def progress(self, report: Progress) -> None:
         for step in report.new:
@@ -132,11 +132,11 @@ class _Context:
 def _under_lease(api: Api, place: Place, engine: Engine, show_progress: Callable[[str], None]) -> Generator[_Context]:
     with hold_for_up(api, place, engine, show_progress) as lease:
 
-        def may_go_on() -> None:
+        def check_interrupted() -> None:
             engine.require()
             lease.check()
 
-        yield _Context(engine, show_progress, may_go_on)
+        yield _Context(engine, show_progress, check_interrupted)
 
 
 class _ScaleInTopology(Protocol):
@@ -186,7 +186,7 @@ class _ClusterScaleIn:
             # Switchovers run sequentially, and after a rollout every shard may need one.
             deadline_s=SCALE_IN_TIMEOUT_S + max(0, len(self.switchovers()) - 1) * EXTRA_SWITCHOVER_S,
             progress=context.progress,
-            may_go_on=context.may_go_on,
+            may_go_on=context.check_interrupted,
             decide=lambda spec, view: plan_retreat(spec, view, keep=self.keep),
         )
 
@@ -260,7 +260,7 @@ def _switchover_context(group: LiveGroup, mode: FailoverMode, context: _Context)
             group.dialer,
             deadline_s=min(at_most_s, SCALE_IN_TIMEOUT_S),
             progress=context.progress,
-            may_go_on=context.may_go_on,
+            may_go_on=context.check_interrupted,
             decide=lambda spec, view: mode.admit(decide(informed_of(view, mode, spec), view)),
         )
 
@@ -271,7 +271,7 @@ def _switchover_context(group: LiveGroup, mode: FailoverMode, context: _Context)
 
     return SwitchoverContext(
         reconcile,
-        context.may_go_on,
+        context.check_interrupted,
         context.progress,
         lambda step: context.engine.info(step.message),
         route_writes_to,
@@ -304,7 +304,7 @@ def _own_sentinels(watch: SentinelConfig | None, place: Place) -> Collection[Sen
 
 
 def release_sentinels(
-    watch: SentinelConfig, place: Place, desired: ReplicaScaleIn, engine: Engine, tell: Callable[[str], None]
+    watch: SentinelConfig, place: Place, desired: ReplicaScaleIn, engine: Engine, show_progress: Callable[[str], None]
 ) -> None:
     """Make departing Sentinels stop monitoring, and the remaining ones forget them. Idempotent.
 
@@ -317,7 +317,7 @@ def release_sentinels(
     if group is None or not holds_data(group.api, place):
         return
     members = Members(place.namespace, place.instance, len(group.spec.members) - 1, desired.port)
-    with _under_lease(group.api, place, engine, tell) as context, ExitStack() as stack:
+    with _under_lease(group.api, place, engine, show_progress) as context, ExitStack() as stack:
         published = read_desired_state(group.api, place.namespace, place.instance)
         if published is not None and published.replication is not None and published.watch is not None:
             remaining = replace(published.replication, sentinel=watch)

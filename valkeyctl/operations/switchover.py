@@ -54,7 +54,7 @@ from valkeyctl.operations.props import Declaration, Place
 
 _DECISION_CACHE_S = 0.5
 """Maximum age in seconds of a cached decision on the primary."""
-HANDOVER_S = 60.0
+SWITCHOVER_TIMEOUT_S = 60.0
 """Timeout in seconds for a switchover."""
 STALLED_LEASE_DURATIONS = 3
 """Lease durations for which the primary may stay undecided before the update explains the wait or intervenes."""
@@ -157,7 +157,7 @@ class ManualMode:
 
     def hand_over(self, to: Member, current: Member, context: SwitchoverContext) -> None:
         """Switch over with the server's `FAILOVER` command."""
-        context.converge(_until_switched(to, current), HANDOVER_S, wanted=to)
+        context.converge(_until_switched(to, current), SWITCHOVER_TIMEOUT_S, wanted=to)
         self.recorded = to.ordinal
         context.moved(to)
 
@@ -221,12 +221,12 @@ class LeaseMode:
         if self._holder in (None, to):
             decide = _until_switched(to, current)
             context.converge(
-                lambda spec, view: decide(replace(spec, decided_elsewhere=False), view), HANDOVER_S, wanted=to
+                lambda spec, view: decide(replace(spec, decided_elsewhere=False), view), SWITCHOVER_TIMEOUT_S, wanted=to
             )
             self.recorded = to.ordinal
             context.moved(to)
             return
-        until = time.monotonic() + context.left_s(HANDOVER_S)
+        until = time.monotonic() + context.left_s(SWITCHOVER_TIMEOUT_S)
         requested_of: Member | None = None
         # The former holder may accept writes until it has finished yielding.
         while self._holder != to or not self._yield_finished:
@@ -239,7 +239,8 @@ class LeaseMode:
             if time.monotonic() >= until:
                 drop_wish(self.api, place.namespace, place.instance)
                 raise errors.Blocked(
-                    f"the switchover from {requested_of or current} to {to} did not finish within {HANDOVER_S:.0f} s",
+                    f"the switchover from {requested_of or current} to {to} did not finish within "
+                    f"{SWITCHOVER_TIMEOUT_S:.0f} s",
                     where=place.instance,
                     remedy=f"Check the agent's log: `kubectl -n {place.namespace} logs "
                     f"{pod_name(place.instance, requested_of or current)} -c agent`.",
@@ -382,14 +383,14 @@ class SentinelMode:
         if not any(isinstance(item, SentinelView) and item.knows_servers for item in self._query_sentinels().values()):
             self._bypassed = True
             try:
-                context.converge(_until_switched(to, current), HANDOVER_S, wanted=to)
+                context.converge(_until_switched(to, current), SWITCHOVER_TIMEOUT_S, wanted=to)
             finally:
                 self._bypassed = False
             self.recorded = to.ordinal
             context.moved(to)
             self._announce_primary(to, context)
             return
-        self._run_until(_SentinelSwitchover, to, context, HANDOVER_S)
+        self._run_until(_SentinelSwitchover, to, context, SWITCHOVER_TIMEOUT_S)
         context.moved(to)
 
     def work(self) -> SentinelWork:
@@ -397,7 +398,7 @@ class SentinelMode:
         return self._work(SentinelWork, self.side.spec)
 
     def _announce_primary(self, primary: Member, context: SwitchoverContext) -> None:
-        """Make the Sentinels monitor a primary that was promoted without them. Starting members ask them for it.
+        """Make the Sentinels monitor a primary that was promoted without them. Starting members query them for it.
 
         A failure is ignored, because the end of the update reconciles the Sentinels again.
         """

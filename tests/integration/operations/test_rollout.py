@@ -26,7 +26,7 @@ from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.kube.discovery import Directory
 from valkeyctl.kube.errors import KubeError
 from valkeyctl.operations import pod_wait, rollout
-from valkeyctl.operations.pod_wait import make_room
+from valkeyctl.operations.pod_wait import scale_down_drained_shards
 from valkeyctl.operations.preflight import steps as preflight_steps
 from valkeyctl.operations.progress import ProgressReporter, UpdateFailed
 from valkeyctl.operations.topology import cluster as cluster_topology
@@ -304,7 +304,7 @@ def test_shards_leave_though_the_replicas_that_need_their_room_arent_there(
     sets.declare(GOOD)
 
     def then_it_fits(directory: Directory, k: ClusterState, **how: float) -> list[CompletedStep]:
-        told = make_room(directory, k, **how)
+        told = scale_down_drained_shards(directory, k, **how)
         if told:
             single.fake.remove(f"{PODS}/sessions-{left}")
             fleet.servers[left].kill()
@@ -312,7 +312,7 @@ def test_shards_leave_though_the_replicas_that_need_their_room_arent_there(
             sets.publish(new, GOOD)
         return told
 
-    monkeypatch.setattr(cluster_topology, "make_room", then_it_fits)
+    monkeypatch.setattr(cluster_topology, "scale_down_drained_shards", then_it_fits)
     assert single.update()["phase"] == "Ready"
 
 

@@ -213,7 +213,7 @@ def test_an_only_candidate_is_replaced_by_consent_and_when_no_node_has_its_pod(
 
 
 def test_a_wish_that_nobody_fulfils_is_taken_back_and_told(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(switchover, "HANDOVER_S", 1.0)
+    monkeypatch.setattr(switchover, "SWITCHOVER_TIMEOUT_S", 1.0)
     with Agents(stage):
         stage.create()
     with pytest.raises(UpdateFailed, match="switchover from s0-0 to s0-1 did not finish"):

@@ -15,7 +15,7 @@ from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.dataplane.view import Absent, View
 from valkeyctl.kube.client import connect
 from valkeyctl.kube.discovery import Directory
-from valkeyctl.operations.pod_wait import drained_shards, make_room, put_back_sizes
+from valkeyctl.operations.pod_wait import drained_shards, put_back_sizes, scale_down_drained_shards
 
 MEMBERS = [Member(shard, ordinal) for shard in range(3) for ordinal in range(2)]
 
@@ -49,11 +49,11 @@ def test_a_shard_makes_room_once_it_has_left(fake: FakeApi) -> None:
         assert isinstance(what, Round)
         advance(world, what)
         world.settle()
-        told = make_room(directory, ClusterState(world.spec, world.view()))
+        told = scale_down_drained_shards(directory, ClusterState(world.spec, world.view()))
     assert not any(world.at(member).slots or world.at(member).known for member in world.spec.leaving)
     assert [step.shards for step in told] == [{2}]
     assert [fake.objects[f"{SETS}/sessions-s{shard}"]["spec"]["replicas"] for shard in range(3)] == [2, 2, 0]
-    assert make_room(directory, ClusterState(world.spec, world.view())) == []
+    assert scale_down_drained_shards(directory, ClusterState(world.spec, world.view())) == []
 
 
 def test_a_shard_has_left_though_one_of_its_pods_never_found_a_place() -> None:

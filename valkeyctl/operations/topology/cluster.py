@@ -30,7 +30,7 @@ from valkeyctl.kube.discovery import with_blank
 from valkeyctl.kube.pod_diagnosis import pod_conditions
 from valkeyctl.kube.pods import PodFacts, pod_facts
 from valkeyctl.kube.status import InstanceStatus
-from valkeyctl.operations.pod_wait import idle_shards, make_room
+from valkeyctl.operations.pod_wait import idle_shards, scale_down_drained_shards
 from valkeyctl.operations.primary_placement import with_roles
 from valkeyctl.operations.progress import Engine, Health
 from valkeyctl.operations.props import Declaration, Place, place_outputs
@@ -210,7 +210,7 @@ class ClusterReconciler:
             state = ClusterState(spec, view)
             if self.watch.look(missing, spec.everybody, lambda: state.awaited, spec.leaving):
                 self._pods_lack_capacity = True
-                self._reporter.record_steps(make_room(self.session.directory, state))
+                self._reporter.record_steps(scale_down_drained_shards(self.session.directory, state))
 
     def finish(self) -> UpdateResult:
         """Scale down leftover shards, and return the final state."""
@@ -220,7 +220,7 @@ class ClusterReconciler:
             # and then reverted. If scaling them down fails now, the next `pulumi up` detects it as drift.
             with suppress(ValkeyctlError):
                 state = ClusterState(spec, view)
-                self._reporter.record_steps(make_room(self.session.directory, state, sure_after_s=0.0))
+                self._reporter.record_steps(scale_down_drained_shards(self.session.directory, state, sure_after_s=0.0))
         health, pods = report(spec, view), self.watch.facts(spec.members)
         covered = len(union(health.layout))
         summary = f"{so_many(spec.shards, 'shard')}, {so_many(len(spec.members), 'node')}, {covered:,} slots covered"

@@ -42,7 +42,7 @@ from valkeyctl.operations.rollout import GroupRollout
 from valkeyctl.operations.rollout_plan import ObservedGroup, Terms, at_risk, forecast, heir_of, serving_primary, states
 from valkeyctl.operations.session import ReplicationSession, api_of, open_session
 from valkeyctl.operations.switchover import (
-    HANDOVER_S,
+    SWITCHOVER_TIMEOUT_S,
     Decide,
     SentinelMode,
     SwitchoverContext,
@@ -444,7 +444,7 @@ class ReplicationReconciler:
 
     def _await_writable_disk(self, view: ReplicationView, primary: Member, target: Member) -> None:
         """Wait until the target can write to its volume, which may still be growing. Raises Blocked on timeout."""
-        deadline = time.monotonic() + self._switchover.left_s(HANDOVER_S)
+        deadline = time.monotonic() + self._switchover.left_s(SWITCHOVER_TIMEOUT_S)
         while problem := target_disk_problem(view, primary, target):
             if time.monotonic() >= deadline:
                 raise Blocked(
