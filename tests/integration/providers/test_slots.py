@@ -277,7 +277,7 @@ def test_slots_that_an_interrupted_up_moved_are_told_with_equal_inputs(
         assert time.monotonic() < until
         time.sleep(0.05)
     told = scene.told(capsys, outs)
-    assert told[0] == ("to do: restore the slot layout: migrate 10 slots (7 keys, less than 1 MB)")
+    assert told == ["to do: restore the slot layout: migrate 10 slots (7 keys, less than 1 MB)"]
 
 
 def test_a_node_timeout_that_was_changed_by_hand_is_seen_and_put_back(scene: Scene) -> None:

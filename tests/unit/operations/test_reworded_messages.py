@@ -136,7 +136,7 @@ def test_status_shows_the_cause_of_an_unreachable_member_without_its_address() -
 
 @pytest.mark.parametrize("reason", ["OOMKilled", "Error"])
 def test_more_memory_is_advised_only_after_an_oom_kill(reason: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pods, "_ended", lambda _terminated: TEXT)
+    monkeypatch.setattr(pods, "_describe_exit", lambda _terminated: TEXT)
     last = {"terminated": {"exitCode": 137, "reason": reason}}
     fact = pods.facts_of(FIRST, pod(0, containerStatuses=waiting("CrashLoopBackOff", lastState=last)), workload(0))
     (line,) = advice([fact])

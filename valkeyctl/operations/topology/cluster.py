@@ -23,7 +23,7 @@ from valkeyctl.dataplane.plan import Done, PlanLine, Round
 from valkeyctl.dataplane.pool import ConnectionPool
 from valkeyctl.dataplane.progress import Progress, Weight
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, describe_layout, union
-from valkeyctl.dataplane.steps import Switchover
+from valkeyctl.dataplane.steps import MigrateSlots, MoveKeys, Switchover
 from valkeyctl.dataplane.view import View
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.discovery import with_blank
@@ -105,7 +105,7 @@ class ClusterTopology:
         awaits_memory = outdated and self.desired.more_memory and lacks_memory_now
         return Observation(
             up_to_date=isinstance(planned, Done) and not outdated and not drained,
-            todo=(*_plan_lines(planned), *scale_downs),
+            todo=(*_plan_lines(planned, migration), *scale_downs),
             rollout=forecast(ObservedCluster(spec, view), pods),
             data_loss=data_loss_blocker(lambda allowed: plan(replace(spec, accept_data_loss=allowed), view)),
             migration=replace(
@@ -128,12 +128,13 @@ class ClusterTopology:
         return {"layout": dict(status.layout), "primaries": dict(status.primaries)}
 
 
-def _plan_lines(planned: Plan) -> tuple[PlanLine, ...]:
-    """Describe a plan, except its switchovers, which the rollout preview lists."""
+def _plan_lines(planned: Plan, migration: MigrationEstimate) -> tuple[PlanLine, ...]:
+    """Describe a plan, except the steps that the previews of the rollout and of the migration cover."""
+    covered = (Switchover, MigrateSlots, MoveKeys) if migration.size and migration.size.sizes else (Switchover,)
     if isinstance(planned, Done):
         return ()
     if isinstance(planned, Round):
-        return tuple(PlanLine(step.describe()) for step in planned.steps if not isinstance(step, Switchover))
+        return tuple(PlanLine(step.describe()) for step in planned.steps if not isinstance(step, covered))
     return (PlanLine(f"{planned.reason}. {planned.remedy}", blocked=planned),)
 
 
