@@ -146,7 +146,7 @@ class ReconcileReporter:
         return f"the instance matches the spec again ({steps})" if self.completed else "the instance matches the spec"
 
     def _conditions(self, conditions: tuple[Condition, ...], failure: str) -> tuple[Condition, ...]:
-        """Return the Valkey conditions `conditions` plus the Pod conditions, and log Pod problems after a failure."""
+        """Return the given Valkey conditions plus the Pod conditions, and log Pod problems after a failure."""
         try:
             pods = pod_facts(self.directory, self.directory.members)
         except KubeError:

@@ -89,7 +89,7 @@ class ClientDisconnector:
 
 
 def external_client_ids(reply: str, members: Collection[str]) -> Iterator[str]:
-    """Yield the IDs of the external clients in the `CLIENT LIST` reply `reply`.
+    """Yield the IDs of the external clients in a `CLIENT LIST` reply.
 
     Internal clients are the addresses in `members`, system users (with the prefix `_`), and connections from within the
     Pod: over loopback, as `pulumi up` connects, or over the Unix socket, whose path appears as the address.
@@ -107,7 +107,7 @@ def _host(address: str) -> str:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The record of whether the dataset has keys, which tells data loss from an empty dataset if all disks are empty.
+# The record of whether the dataset has keys, which distinguishes data loss from an empty dataset.
 #
 # Only an agent that has seen keys, or seen them removed, writes it. A server that starts empty may have lost its data.
 
