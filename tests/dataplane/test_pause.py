@@ -22,7 +22,7 @@ from valkeyctl.providers.assignment import SlotAssignmentProvider
 
 #: The functions that write to the servers or to Kubernetes, by module. StatefulSet scaling is counted separately.
 WRITES = {
-    pause: ("tell_paused", "write_status", "tell_settings", "hold_writes", "release_writes"),
+    pause: ("write_desired_state", "write_status", "tell_settings", "hold_writes", "release_writes"),
     update: ("write_status", "write_desired_state"),
 }
 
