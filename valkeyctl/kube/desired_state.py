@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 #: Secret if TLS is enabled.
 Reference = Mapping[str, str | None]
 #: Field metadata: the provider computes the value, so it is not an input of the dynamic resource.
-COMPUTED = {"computed": True}
+COMPUTED: Mapping[str, bool] = {"computed": True}
 
 
 @dataclass(frozen=True, kw_only=True)
