@@ -125,7 +125,7 @@ def test_the_role_is_handed_over_under_a_writer(dataset: Dataset) -> None:
                 dataset.run(replace(spec, wanted=wanted), told=reports)
                 time.sleep(0.2)
             dataset.assert_as_declared(spec, wanted)
-            assert len([line for line in reports.done if "hand orders over" in line]) == 1, reports.done
+            assert len([line for line in reports.done if "switch over orders" in line]) == 1, reports.done
             assert writer.lost(wanted) == []
             # The temporary priorities are restored.
             for member in spec.servers:

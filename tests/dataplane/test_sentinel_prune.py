@@ -38,7 +38,7 @@ def test_a_stale_replica_and_a_replaced_sentinel_are_forgotten(dataset: Dataset)
         reports = Told()
         dataset.run(spec, told=reports)
         dataset.assert_as_declared(spec, FIRST)
-        resets = [line for line in reports.done if ": reset" in line]
+        resets = [line for line in reports.done if "SENTINEL RESET" in line]
         assert {line.partition(":")[0] for line in resets} >= {"sentinel-0", "sentinel-1"}
         rerun_reports = Told()
         dataset.run(spec, told=rerun_reports)
@@ -56,7 +56,7 @@ def test_from_three_to_five_and_back(dataset: Dataset) -> None:
         reports = Told()
         dataset.run(five, told=reports)
         dataset.assert_as_declared(five, FIRST)
-        assert not any("reset" in line for line in reports.done)
+        assert not any("SENTINEL RESET" in line for line in reports.done)
 
         fewer = resized(three, 3, 2, leaving=2)
         dataset.take_steps(fewer, 3)

@@ -68,7 +68,7 @@ def test_what_was_done_by_hand_is_put_right(dataset: Dataset) -> None:
         reports = Told()
         dataset.run(spec, told=reports)
         dataset.assert_as_declared(spec, FIRST)
-        assert [line for line in reports.done if "anew" in line] == [
+        assert [line for line in reports.done if "monitor it again" in line] == [
             f"sentinel-0: remove {NAME} and monitor it again at {dataset.address(FIRST)}"
         ]
 
@@ -133,7 +133,7 @@ def test_one_that_another_sentinel_let_in_too_late_finds_it_again() -> None:
         dataset.tell(1, "ACL", "SETUSER", "peer", "on", ">secret", "allchannels", "+@all")
         reports = Told()
         dataset.run(spec, told=reports)
-        assert any("sentinel-0: reset" in line for line in reports.done), reports.done
+        assert any("sentinel-0: remove stale entries" in line for line in reports.done), reports.done
         assert all(entry["flags"] == "sentinel" for entry in dataset.entries(0, "SENTINELS"))
         dataset.assert_as_declared(spec, FIRST)
 
