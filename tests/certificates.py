@@ -15,7 +15,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from local.cluster.pki import alternative_name, key_usage
 
 #: Default remaining validity of a certificate, in hours.
-LONG = 30 * 24
+DEFAULT_VALIDITY_HOURS = 30 * 24
 
 
 class Authority:
@@ -41,7 +41,7 @@ class Authority:
         self.ca.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
 
     def pair(
-        self, *names: str, hours: float = LONG, age_hours: float = 1, server_only: bool = False
+        self, *names: str, hours: float = DEFAULT_VALIDITY_HOURS, age_hours: float = 1, server_only: bool = False
     ) -> tuple[Path, Path]:
         """Issue a certificate, and return the paths of the certificate and its key.
 
@@ -77,13 +77,18 @@ class Authority:
         context.load_cert_chain(*self.pair(name))
         return context
 
-    def secret(self, *names: str, **more: Any) -> dict[str, str]:
-        """Return the data of a TLS Secret with a new certificate for `names`. `more` is passed to `pair`."""
-        certificate, key = self.pair(*names, **more)
+    def secret(self, *names: str, **options: Any) -> dict[str, str]:
+        """Return the data of a TLS Secret with a new certificate for `names`. `options` is passed to `pair`."""
+        certificate, key = self.pair(*names, **options)
         return {"ca.crt": self.ca.read_text(), "tls.crt": certificate.read_text(), "tls.key": key.read_text()}
 
     def _builder(
-        self, subject: x509.Name, key: ec.EllipticCurvePublicKey, *, hours: float = LONG, age_hours: float = 1
+        self,
+        subject: x509.Name,
+        key: ec.EllipticCurvePublicKey,
+        *,
+        hours: float = DEFAULT_VALIDITY_HOURS,
+        age_hours: float = 1,
     ) -> x509.CertificateBuilder:
         now = datetime.datetime.now(tz=datetime.UTC)
         return (

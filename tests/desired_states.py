@@ -10,7 +10,7 @@ from valkeyctl.kube.desired_state import ClusterSection, DesiredState, Replicati
 
 
 def cluster_state(owner: str, spec: Spec, **common: Any) -> DesiredState:
-    """Return the desired state whose `spec` is the given one."""
+    """Return the desired state of a sharded cluster with the given `spec`."""
     layout = describe_layout(spec.layout)
     section = ClusterSection(
         layout=layout,

@@ -15,10 +15,10 @@ from hypothesis import HealthCheck, settings
 from tests.budget import examples
 
 def test_settings():
-    own = settings(max_examples=examples(quick=3, full=30))
-    assert (own.derandomize, own.database, own.deadline) == (True, None, None)
-    assert HealthCheck.too_slow in own.suppress_health_check
-    assert own.max_examples == {expected}
+    active = settings(max_examples=examples(quick=3, full=30))
+    assert (active.derandomize, active.database, active.deadline) == (True, None, None)
+    assert HealthCheck.too_slow in active.suppress_health_check
+    assert active.max_examples == {expected}
 """
 
 
@@ -50,19 +50,19 @@ def test_xfail(): assert False
 @pytest.mark.xfail
 def test_xpass(): pass
 """
-    done = run_pytest(tmp_path, source)
-    assert done.returncode == pytest.ExitCode.TESTS_FAILED, done.stdout
-    assert "3 failed, 1 passed, 1 error" in done.stdout
-    assert "by marker" in done.stdout
+    result = run_pytest(tmp_path, source)
+    assert result.returncode == pytest.ExitCode.TESTS_FAILED, result.stdout
+    assert "3 failed, 1 passed, 1 error" in result.stdout
+    assert "by marker" in result.stdout
 
 
-def test_a_skipped_module_fails_the_run(tmp_path: Path) -> None:
-    done = run_pytest(tmp_path, "pytest.importorskip('no_such_module')")
-    assert done.returncode == pytest.ExitCode.INTERRUPTED, done.stdout
-    assert "skip and xfail are not allowed" in done.stdout
+def test_skipped_module_fails_the_run(tmp_path: Path) -> None:
+    result = run_pytest(tmp_path, "pytest.importorskip('no_such_module')")
+    assert result.returncode == pytest.ExitCode.INTERRUPTED, result.stdout
+    assert "skip and xfail are not allowed" in result.stdout
 
 
 @pytest.mark.parametrize(("options", "expected"), [((), 3), (("--hypothesis-profile=full",), 30)])
 def test_hypothesis_profiles_are_deterministic(tmp_path: Path, options: tuple[str, ...], expected: int) -> None:
-    done = run_pytest(tmp_path, PROPERTY.format(expected=expected), *options)
-    assert done.returncode == pytest.ExitCode.OK, done.stdout
+    result = run_pytest(tmp_path, PROPERTY.format(expected=expected), *options)
+    assert result.returncode == pytest.ExitCode.OK, result.stdout

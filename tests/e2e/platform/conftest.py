@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.harness.kube import Kube, eventually
-from tests.e2e.platform.own import Own, owned
+from tests.e2e.platform.isolated_cluster import IsolatedCluster, isolated_cluster
 from tests.e2e.platform.platform import Namespace
 
 
@@ -17,14 +17,16 @@ def namespace(request: pytest.FixtureRequest, kube: Kube) -> Iterator[Namespace]
     kube.create_namespace(name)
     try:
         # Pods are rejected until a controller has created the default ServiceAccount.
-        eventually("there is an account", lambda: kube.get("serviceaccounts", name, "default"), timeout_s=30)
+        eventually(
+            "the default ServiceAccount exists", lambda: kube.get("serviceaccounts", name, "default"), timeout_s=30
+        )
         yield Namespace(kube, name)
     finally:
         kube.delete_namespace(name)
 
 
 @pytest.fixture
-def own(tmp_path: Path) -> Iterator[Own]:
+def cluster(tmp_path: Path) -> Iterator[IsolatedCluster]:
     """Provide a separate local cluster that has not been started yet."""
-    with owned(tmp_path) as cluster:
-        yield cluster
+    with isolated_cluster(tmp_path) as isolated:
+        yield isolated

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-SETTINGS = (
+SYSCTLS = (
     "kernel/keys/root_maxbytes",
     "kernel/keys/root_maxkeys",
     "kernel/panic",
@@ -22,7 +22,7 @@ SETTINGS = (
     "vm/panic_on_oom",
 )
 
-_LINK = "vk-"
+_INTERFACE_PREFIX = "vk-"
 
 
 @dataclass(frozen=True)
@@ -35,24 +35,29 @@ class Host:
     links: frozenset[str]
     routes: frozenset[str]
     firewall: str
-    settings: tuple[tuple[str, str], ...]
+    sysctls: tuple[tuple[str, str], ...]
     namespaces: frozenset[str]
-    folders: frozenset[str]
+    runtime_paths: frozenset[str]
     """Paths in the directories where container runtimes and kubelets usually leave files."""
 
 
-def look() -> Host:
+def snapshot() -> Host:
+    """Return the current state of the host."""
     return Host(
-        links=frozenset(path.name for path in Path("/sys/class/net").iterdir() if not path.name.startswith(_LINK)),
-        routes=frozenset(route for route in _lines("ip", "-4", "route", "show", "table", "all") if _LINK not in route),
+        links=frozenset(
+            path.name for path in Path("/sys/class/net").iterdir() if not path.name.startswith(_INTERFACE_PREFIX)
+        ),
+        routes=frozenset(
+            route for route in _lines("ip", "-4", "route", "show", "table", "all") if _INTERFACE_PREFIX not in route
+        ),
         firewall="\n".join(line.partition("[")[0] for line in _lines("iptables-save") if not line.startswith("#")),
-        settings=tuple((name, _setting(name)) for name in SETTINGS),
+        sysctls=tuple((name, _sysctl(name)) for name in SYSCTLS),
         namespaces=frozenset(_lines("ip", "netns", "list")),
-        folders=frozenset(_usual_folders()),
+        runtime_paths=frozenset(_runtime_paths()),
     )
 
 
-def link(device: str) -> list[str]:
+def routes_of(device: str) -> list[str]:
     """Return the routes over a cluster's network interface, or an empty list if it does not exist."""
     return [route for route in _lines("ip", "-4", "route", "show", "table", "all") if f"dev {device} " in f"{route} "]
 
@@ -67,18 +72,18 @@ def in_host_namespaces(pids: Iterable[int]) -> list[str]:
     ]
 
 
-def remains(state: Path, cluster_id: str) -> list[str]:
+def leftovers(state: Path, cluster_id: str) -> list[str]:
     """List the processes, mounts, cgroups and files that still belong to a cluster."""
     found = [f"process {path.parent.name}" for path in Path("/proc").glob("[0-9]*/cmdline") if _mentions(path, state)]
     found += [f"mount {line}" for line in Path("/proc/self/mountinfo").read_text().splitlines() if str(state) in line]
-    found += [f"control group {path}" for path in _groups(cluster_id)]
+    found += [f"cgroup {path}" for path in _cgroups(cluster_id)]
     return found + [f"file {path}" for path in state.rglob("*")]
 
 
 def processes_of(cluster_id: str) -> set[int]:
     """Return the host PIDs of all processes in a cluster's cgroups."""
     found: set[int] = set()
-    for group in _groups(cluster_id):
+    for group in _cgroups(cluster_id):
         for folder, _, _ in os.walk(group):
             with suppress(OSError):  # a Pod's cgroup may disappear during the walk
                 found |= {int(pid) for pid in Path(folder, "cgroup.procs").read_text().split()}
@@ -105,7 +110,7 @@ def _program(pid: int) -> str:
         return ""
 
 
-def _groups(cluster_id: str) -> list[Path]:
+def _cgroups(cluster_id: str) -> list[Path]:
     """Return the cluster's cgroup directories: one with cgroup v2, or one per hierarchy with v1."""
     root = Path("/sys/fs/cgroup")
     return [path for path in (root / cluster_id, *root.glob(f"*/{cluster_id}")) if path.is_dir()]
@@ -125,13 +130,13 @@ def _namespace(pid: int, kind: str) -> Path | None:
         return None
 
 
-def _setting(name: str) -> str:
+def _sysctl(name: str) -> str:
     path = Path("/proc/sys", name)
     return path.read_text().strip() if path.exists() else "none"
 
 
-def _usual_folders() -> list[str]:
-    places = (
+def _runtime_paths() -> list[str]:
+    directories = (
         "/var/lib/cni",
         "/var/lib/kubelet",
         "/var/log/pods",
@@ -139,7 +144,12 @@ def _usual_folders() -> list[str]:
         "/run/netns",
         "/etc/cni/net.d",
     )
-    return [str(path) for place in places for path in (Path(place), *Path(place).glob("*")) if path.exists()]
+    return [
+        str(path)
+        for directory in directories
+        for path in (Path(directory), *Path(directory).glob("*"))
+        if path.exists()
+    ]
 
 
 def _lines(*command: str) -> list[str]:

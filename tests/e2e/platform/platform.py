@@ -14,12 +14,12 @@ from tests.e2e.harness.environment import CHECKOUT
 from tests.e2e.harness.kube import Kube, Object, eventually
 
 SERVER_IMAGE = "valkey/valkey:9.1.2"
-SILENCE = "silence"
+TIMED_OUT = "timed out"
 READY_TIMEOUT_S = 60.0
 
 
 @dataclass(frozen=True)
-class Ran:
+class CommandResult:
     """The exit code, output and duration of a `python -m local` command."""
 
     code: int
@@ -28,22 +28,22 @@ class Ran:
     seconds: float
 
 
-def local(*arguments: str, state: Path | None = None, timeout_s: float = 240) -> Ran:
+def local(*arguments: str, state: Path | None = None, timeout_s: float = 240) -> CommandResult:
     """Run `python -m local` on the cluster with the state directory `state`, or on the shared cluster."""
     started = time.monotonic()
     result = subprocess.run(
         [sys.executable, "-m", "local", *arguments],
         cwd=CHECKOUT,
-        env=variables(state),
+        env=cli_environment(state),
         capture_output=True,
         text=True,
         timeout=timeout_s,
         check=False,
     )
-    return Ran(result.returncode, result.stdout, result.stderr, time.monotonic() - started)
+    return CommandResult(result.returncode, result.stdout, result.stderr, time.monotonic() - started)
 
 
-def variables(state: Path | None) -> dict[str, str]:
+def cli_environment(state: Path | None) -> dict[str, str]:
     return {**os.environ, **({"XDG_STATE_HOME": str(state)} if state else {})}
 
 
@@ -77,15 +77,15 @@ class Namespace:
         return self.ready(name)["status"]["podIP"]
 
     def reply(self, pod: str, host: str, *command: str, port: int = 6379) -> str:
-        """Send a command (default: PING) from `pod` to `host`. Return the reply, the error, or SILENCE after 2 s."""
+        """Send a command (default: PING) from `pod` to `host`. Return the reply, the error, or TIMED_OUT on timeout."""
         cli = ["timeout", "2", "valkey-cli", "-h", host, "-p", str(port), *(command or ("PING",))]
         result = self.kube.execute_again(self.name, pod, cli)
-        return SILENCE if result.code == 124 else result.out.strip() or result.err.partition("\n")[0]
+        return TIMED_OUT if result.code == 124 else result.out.strip() or result.err.partition("\n")[0]
 
-    def hears(self, answer: str, pod: str, host: str, *command: str) -> None:
-        """Wait until `host` returns `answer` to `pod`. A single attempt may fail under load."""
-        received = lambda: self.reply(pod, host, *command) == answer  # noqa: E731
-        eventually(f"{pod} hears {answer} from {host}", received, timeout_s=15)
+    def wait_for_reply(self, expected: str, pod: str, host: str, *command: str) -> None:
+        """Wait until `host` returns `expected` to `pod`. A single attempt may fail under load."""
+        received = lambda: self.reply(pod, host, *command) == expected  # noqa: E731
+        eventually(f"{pod} receives {expected} from {host}", received, timeout_s=15)
 
     def _ready(self, name: str) -> Object | None:
         pod = self.kube.get("pods", self.name, name)
@@ -98,6 +98,6 @@ def node_is_ready(kube: Kube, node: str) -> bool:
     return any(each["type"] == "Ready" and each["status"] == "True" for each in item["status"]["conditions"])
 
 
-def process_one(machine: str, state: Path) -> int:
+def init_pid(machine: str, state: Path) -> int:
     """Return the host PID of a machine's init process."""
     return json.loads((state / "valkey-local" / "machines" / machine / "pid").read_text())["pid"]

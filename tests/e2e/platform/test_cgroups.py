@@ -23,15 +23,17 @@ def tree(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Ite
     created.remove()
 
 
-def _join(procs: tuple[Path, ...]) -> "subprocess.Popen[bytes]":
+def _spawn_in_cgroups(procs: tuple[Path, ...]) -> "subprocess.Popen[bytes]":
     joins = " && ".join(f"echo 0 > {path}" for path in procs)
     return subprocess.Popen(["sh", "-c", f"{joins} && while :; do sleep 0.01; done"])
 
 
-def test_a_machines_processes_are_found_and_ended(tree: CgroupTree) -> None:
-    process = _join(tree.create("node1"))
-    other = _join(tree.create("node2"))
-    eventually("both are in their groups", lambda: {process.pid, other.pid} <= tree.processes(), timeout_s=10)
+def test_kill_and_remove_affect_only_the_named_machine(tree: CgroupTree) -> None:
+    process = _spawn_in_cgroups(tree.create("node1"))
+    other = _spawn_in_cgroups(tree.create("node2"))
+    eventually(
+        "both processes are in their cgroups", lambda: {process.pid, other.pid} <= tree.processes(), timeout_s=10
+    )
     assert process.pid in tree.processes("node1")
     assert other.pid not in tree.processes("node1")
     tree.kill("node1")
@@ -45,19 +47,19 @@ def test_a_machines_processes_are_found_and_ended(tree: CgroupTree) -> None:
     assert not tree.exists()
 
 
-def test_a_frozen_machine_stands_still_until_it_is_thawed_or_killed(tree: CgroupTree) -> None:
-    process = _join(tree.create("node1"))
-    eventually("it is in its group", lambda: process.pid in tree.processes("node1"), timeout_s=10)
+def test_frozen_machine_is_suspended_until_thawed_or_killed(tree: CgroupTree) -> None:
+    process = _spawn_in_cgroups(tree.create("node1"))
+    eventually("the process is in its cgroup", lambda: process.pid in tree.processes("node1"), timeout_s=10)
     tree.freeze("node1")
-    eventually("it stands still", lambda: _ticks(process.pid) == _ticks(process.pid, after_s=0.3), timeout_s=10)
+    eventually("the process is frozen", lambda: _ticks(process.pid) == _ticks(process.pid, after_s=0.3), timeout_s=10)
     tree.thaw("node1")
-    eventually("it runs on", lambda: _ticks(process.pid) < _ticks(process.pid, after_s=0.5), timeout_s=10)
+    eventually("the process resumes", lambda: _ticks(process.pid) < _ticks(process.pid, after_s=0.5), timeout_s=10)
     tree.freeze("node1")
     tree.kill("node1")
     assert process.wait(timeout=10) == -9
 
 
-def test_making_and_removing_may_be_repeated(tree: CgroupTree) -> None:
+def test_create_and_remove_are_idempotent(tree: CgroupTree) -> None:
     assert tree.create("node1") == tree.create("node1")
     tree.prune()
     assert tree.exists()

@@ -24,7 +24,7 @@ def test_three_nodes_are_ready_in_three_zones(kube: Kube) -> None:
         assert minor >= 34
 
 
-def test_a_second_up_changes_nothing(kube: Kube) -> None:
+def test_up_is_idempotent(kube: Kube) -> None:
     before = [item["metadata"]["uid"] for item in kube.request("GET", "/api/v1/nodes")["items"]]
     result = local("up")
     assert result.code == 0, result.err
@@ -36,7 +36,7 @@ def test_a_second_up_changes_nothing(kube: Kube) -> None:
     assert result.seconds < 10
 
 
-def test_a_pod_finds_others_by_name_and_through_a_service(kube: Kube, namespace: Namespace) -> None:
+def test_pods_reach_each_other_by_dns_name_and_service(kube: Kube, namespace: Namespace) -> None:
     for number in (1, 2, 3):
         namespace.server(
             f"on{number}", nodeName=f"node{number}", hostname=f"on{number}", subdomain="peers", labels={"set": "x"}
@@ -49,50 +49,50 @@ def test_a_pod_finds_others_by_name_and_through_a_service(kube: Kube, namespace:
     )
     for number in (1, 2, 3):
         namespace.ready(f"on{number}")
-    for near in (1, 2, 3):
-        for far in (1, 2, 3):
-            name = f"on{far}.peers.{namespace.name}.svc"
-            _await_pong(namespace, f"on{near}", name)
-            _await_pong(namespace, f"on{near}", f"{name}.cluster.local")
+    for source in (1, 2, 3):
+        for target in (1, 2, 3):
+            name = f"on{target}.peers.{namespace.name}.svc"
+            _await_pong(namespace, f"on{source}", name)
+            _await_pong(namespace, f"on{source}", f"{name}.cluster.local")
         # Repeat, so that the Service is likely to route the Pod to itself too (hairpin traffic).
         for _ in range(6):
-            _await_pong(namespace, f"on{near}", f"any.{namespace.name}.svc")
+            _await_pong(namespace, f"on{source}", f"any.{namespace.name}.svc")
 
 
 def _await_pong(namespace: Namespace, pod: str, host: str) -> None:
     eventually(f"{pod} reaches {host}", lambda: namespace.reply(pod, host) == "PONG", timeout_s=15)
 
 
-def test_a_headless_name_lists_every_address(kube: Kube, namespace: Namespace) -> None:
+def test_headless_service_resolves_to_all_pod_ips(kube: Kube, namespace: Namespace) -> None:
     for number in (1, 2, 3):
         namespace.server(f"on{number}", nodeName=f"node{number}", labels={"set": "x"})
     spec = {"clusterIP": "None", "selector": {"set": "x"}, "ports": [{"name": "valkey", "port": 6379}]}
     kube.create("services", namespace.name, {"metadata": {"name": "peers"}, "spec": spec})
     addresses = {namespace.address(f"on{number}") for number in (1, 2, 3)}
 
-    def found() -> bool:
-        shown = kube.execute(namespace.name, "on1", ["getent", "ahostsv4", f"peers.{namespace.name}.svc"])
-        return {line.split()[0] for line in shown.out.splitlines()} == addresses
+    def resolves_to_all_pods() -> bool:
+        result = kube.execute(namespace.name, "on1", ["getent", "ahostsv4", f"peers.{namespace.name}.svc"])
+        return {line.split()[0] for line in result.out.splitlines()} == addresses
 
-    eventually("the name has all three addresses", found, timeout_s=20)
+    eventually("DNS returns all three Pod IPs", resolves_to_all_pods, timeout_s=20)
 
 
 _CONNECT = """
 import errno, select, socket, sys, time
-with socket.socket() as client, select.epoll() as news:
+with socket.socket() as client, select.epoll() as poller:
     client.setblocking(False)
     client.connect_ex((sys.argv[1], 6379))
-    news.register(client, select.EPOLLOUT)
-    began, told = time.monotonic(), 0
+    poller.register(client, select.EPOLLOUT)
+    started, wakeups = time.monotonic(), 0
     while (code := client.connect_ex((sys.argv[1], 6379))) in (errno.EALREADY, errno.EINPROGRESS):
-        assert news.poll(5), "silence"
-        told += 1
-    print(errno.errorcode[code], told, time.monotonic() - began)
+        assert poller.poll(5), "connect timed out"
+        wakeups += 1
+    print(errno.errorcode[code], wakeups, time.monotonic() - started)
 """
 
 
-def test_who_looks_for_a_pod_that_is_gone_is_told_so_once_and_soon(namespace: Namespace) -> None:
-    """Check that a connect to an unused Pod IP fails once and fast. Repeated epoll wakeups make Sentinels spin."""
+def test_connect_to_unused_pod_ip_fails_fast(namespace: Namespace) -> None:
+    """The connect must fail after few epoll wakeups, because repeated wakeups make Sentinels spin."""
     namespace.server("on1", nodeName="node1")
     pod = namespace.ready("on1")
     network, _, _ = pod["status"]["podIP"].rpartition(".")[0].rpartition(".")
@@ -106,7 +106,7 @@ def test_who_looks_for_a_pod_that_is_gone_is_told_so_once_and_soon(namespace: Na
         assert float(seconds) < 1
 
 
-def test_an_account_without_rights_gets_nothing(kube: Kube, namespace: Namespace) -> None:
+def test_default_service_account_cannot_read_secrets(kube: Kube, namespace: Namespace) -> None:
     review = {
         "apiVersion": "authorization.k8s.io/v1",
         "kind": "SubjectAccessReview",
@@ -119,12 +119,12 @@ def test_an_account_without_rights_gets_nothing(kube: Kube, namespace: Namespace
     assert response["status"]["allowed"] is False
 
 
-def test_a_node_has_no_rights_on_another(kube: Kube) -> None:
+def test_kubelet_cannot_modify_another_node(kube: Kube) -> None:
     folder = Path(kube.kubeconfig).parent / "machines" / "node1" / "etc"
-    user = yaml.safe_load(Path(kube.kubeconfig).read_text())
+    admin_config = yaml.safe_load(Path(kube.kubeconfig).read_text())
     kubelet = ["kubectl", "--kubeconfig", str(folder / "kubelet.kubeconfig")]
     # The server address in the kubelet's kubeconfig is reachable only from the nodes.
-    kubelet += ["--server", user["clusters"][0]["cluster"]["server"]]
+    kubelet += ["--server", admin_config["clusters"][0]["cluster"]["server"]]
     outcomes = {
         node: subprocess.run(
             [*kubelet, "annotate", "--overwrite", "node", node, "tried=yes"],

@@ -12,25 +12,25 @@ from tests.unit.ci.test_examples import CHECKOUT, GITHUB
 
 @pytest.fixture(scope="module")
 def actionlint() -> Path:
-    """Found in the cache, or built into it."""
+    """Return the path of actionlint, and build it if it is not cached."""
     progress = Progress()
     build.ensure(recipes.ACTIONLINT, golang.find(progress), progress, label="Building actionlint")
     return build.entry_of(recipes.ACTIONLINT) / "actionlint"
 
 
 def lint(actionlint: Path, workflow: Path) -> subprocess.CompletedProcess[str]:
-    # Without the two linters of scripts, which a machine may have or not.
+    # Disable shellcheck and pyflakes, so that the result does not depend on whether they are installed.
     command = [actionlint, "-no-color", "-shellcheck=", "-pyflakes=", workflow]
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
 
 
-@pytest.mark.parametrize("workflow", [GITHUB, CHECKOUT / ".github/workflows/test.yml"], ids=["example", "own"])
+@pytest.mark.parametrize("workflow", [GITHUB, CHECKOUT / ".github/workflows/test.yml"], ids=["example", "repository"])
 def test_actionlint_accepts_the_workflow(actionlint: Path, workflow: Path) -> None:
-    done = lint(actionlint, workflow)
-    assert (done.returncode, done.stdout) == (0, "")
+    result = lint(actionlint, workflow)
+    assert (result.returncode, result.stdout) == (0, "")
 
 
-def test_actionlint_would_find_a_mistake(actionlint: Path, tmp_path: Path) -> None:
-    spoilt = tmp_path / "workflow.yml"
-    spoilt.write_text(GITHUB.read_text().replace("matrix.stack", "matrix.stick"))
-    assert '"stick" is not defined' in lint(actionlint, spoilt).stdout
+def test_actionlint_rejects_undefined_matrix_key(actionlint: Path, tmp_path: Path) -> None:
+    invalid = tmp_path / "workflow.yml"
+    invalid.write_text(GITHUB.read_text().replace("matrix.stack", "matrix.stick"))
+    assert '"stick" is not defined' in lint(actionlint, invalid).stdout

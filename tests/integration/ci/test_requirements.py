@@ -1,4 +1,4 @@
-"""What teams install in their pipelines is enough, and nothing in it is refused: made as their jobs make it."""
+"""The requirements files install into a fresh virtual environment, as in CI, and cover all imports."""
 
 import shutil
 import subprocess
@@ -10,31 +10,31 @@ from tests.unit.ci.test_examples import CHECKOUT
 UV = Path(sys.prefix) / "bin" / "uv"
 
 
-def environment(folder: Path, *options: str) -> Path:
-    """The Python of a new environment with these requirements alone."""
+def create_venv(folder: Path, *options: str) -> Path:
+    """Create a virtual environment, run `uv pip install` with `options`, and return its interpreter."""
     subprocess.run([UV, "venv", "--quiet", "--python", sys.executable, folder], check=True, timeout=60)
     python = folder / "bin" / "python"
     install = [UV, "pip", "install", "--quiet", "--python", python, *options]
-    done = subprocess.run(install, cwd=CHECKOUT, capture_output=True, text=True, check=False, timeout=300)
-    assert done.returncode == 0, done.stderr
+    result = subprocess.run(install, cwd=CHECKOUT, capture_output=True, text=True, check=False, timeout=300)
+    assert result.returncode == 0, result.stderr
     return python
 
 
-def runs(python: Path, code: str, folder: Path) -> None:
-    done = subprocess.run([python, "-c", code], cwd=folder, capture_output=True, text=True, check=False, timeout=120)
-    assert done.returncode == 0, done.stderr
+def assert_runs(python: Path, code: str, folder: Path) -> None:
+    result = subprocess.run([python, "-c", code], cwd=folder, capture_output=True, text=True, check=False, timeout=120)
+    assert result.returncode == 0, result.stderr
 
 
-def test_the_program_and_its_pack_need_no_more_than_requirements_txt(tmp_path: Path) -> None:
-    python = environment(tmp_path / "venv", "--require-hashes", "-r", "requirements.txt")
-    runs(
+def test_program_and_pack_import_with_only_requirements_txt(tmp_path: Path) -> None:
+    python = create_venv(tmp_path / "venv", "--require-hashes", "-r", "requirements.txt")
+    assert_runs(
         python,
         "import settings, components, valkeyctl.cli.main, valkeyctl.providers.assignment, policies.pack",
         CHECKOUT,
     )
 
 
-def test_a_copied_pack_needs_no_more_than_its_own(tmp_path: Path) -> None:
-    python = environment(tmp_path / "venv", "-r", "policies/requirements.txt")
+def test_copied_pack_imports_with_only_its_own_requirements(tmp_path: Path) -> None:
+    python = create_venv(tmp_path / "venv", "-r", "policies/requirements.txt")
     shutil.copytree(CHECKOUT / "policies", tmp_path / "team" / "rules")
-    runs(python, "import rules.pack, yaml", tmp_path / "team")
+    assert_runs(python, "import rules.pack, yaml", tmp_path / "team")

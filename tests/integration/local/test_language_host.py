@@ -12,7 +12,7 @@ from local.toolchain import build, golang, recipes
 @pytest.mark.timeout(1200)
 def test_language_host_go_tests_pass() -> None:
     go = golang.find(Progress())
-    done = subprocess.run(
+    result = subprocess.run(
         # go vet would analyze all Pulumi dependencies and slow down the builds that other tests wait for.
         [go.command, "test", "-trimpath", "-count=1", "-vet=off", "./..."],
         check=False,
@@ -23,5 +23,5 @@ def test_language_host_go_tests_pass() -> None:
         text=True,
         timeout=1180,
     )
-    assert done.returncode == 0, done.stdout
-    assert "ok" in done.stdout.split()
+    assert result.returncode == 0, result.stdout
+    assert "ok" in result.stdout.split()

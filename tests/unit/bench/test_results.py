@@ -13,7 +13,7 @@ from bench.table import report
 
 
 @pytest.mark.parametrize("path", sorted(record.RESULTS.iterdir()), ids=lambda path: path.name)
-def test_a_result_is_named_after_its_benchmark_and_has_its_keys(path: Path) -> None:
+def test_saved_result_matches_its_benchmark_schema(path: Path) -> None:
     benchmark, result = import_module(f"bench.{path.stem}"), json.loads(path.read_text())
     samples = TypeAdapter(list[benchmark.Sample]).validate_python(result["samples"])
     assert [asdict(sample) for sample in samples] == result["samples"]
@@ -31,19 +31,19 @@ def test_saving_overwrites_the_previous_result(tmp_path: Path, monkeypatch: pyte
 
 
 @pytest.mark.parametrize(("slowest_s", "exit_code"), [(60, 0), (61, 1)])
-def test_every_repair_of_a_stuck_rollout_must_take_at_most_60_s(slowest_s: int, exit_code: int) -> None:
+def test_stuck_rollout_repair_over_60_s_misses_target(slowest_s: int, exit_code: int) -> None:
     samples = [stuck_rollout.Sample(seconds, 0, core_ms=45) for seconds in (1, 1, slowest_s)]
     assert report(stuck_rollout.rows(samples)) == exit_code
 
 
 @pytest.mark.parametrize(("slowest_s", "exit_code"), [(20, 0), (21, 1)])
-def test_every_write_gap_after_a_node_loss_must_be_at_most_20_s(slowest_s: int, exit_code: int) -> None:
+def test_write_gap_over_20_s_after_node_loss_misses_target(slowest_s: int, exit_code: int) -> None:
     samples = [node_loss.Sample(seconds * 1000, 0, {}, core_ms=45) for seconds in (1, 1, slowest_s)]
     assert report(node_loss.rows(samples)) == exit_code
 
 
 @pytest.mark.parametrize(("slowest_s", "exit_code"), [(15, 0), (16, 1)])
-def test_every_sentinel_failover_must_take_at_most_15_s(slowest_s: int, exit_code: int) -> None:
+def test_sentinel_failover_over_15_s_misses_target(slowest_s: int, exit_code: int) -> None:
     samples = [
         replication.Sample("failover", replication.KILL, baseline=False, seconds=0, gap_ms=seconds * 1000, core_ms=45)
         for seconds in (1, 1, slowest_s)

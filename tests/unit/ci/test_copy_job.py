@@ -1,4 +1,4 @@
-"""The Job that copies data is let into the namespaces that `up` makes, and mounts what it names."""
+"""The example Job that copies data between instances: Pod security, volume mounts and pinned dependencies."""
 
 import re
 from pathlib import Path
@@ -15,19 +15,19 @@ JOB: dict[str, Any] = yaml.safe_load((CHECKOUT / "examples" / "copy" / "job.yaml
 POD = JOB["spec"]["template"]["spec"]
 
 
-def test_it_meets_the_restricted_standard() -> None:
+def test_job_meets_restricted_pod_security_standard() -> None:
     rule = BY_NAME["pod-security"]
     job = Resource("urn:job", "kubernetes:batch/v1:Job", "copy-data", JOB)
     context = Context({}, dict)
     assert list(evaluate(rule, job, rule.params({"scope": "all"}), context)) == []
-    loose = {**JOB, "spec": {"template": {"spec": {**POD, "securityContext": {}}}}}
-    assert list(evaluate(rule, Resource(job.urn, job.type, job.name, loose), rule.params({"scope": "all"}), context))
+    insecure = {**JOB, "spec": {"template": {"spec": {**POD, "securityContext": {}}}}}
+    assert list(evaluate(rule, Resource(job.urn, job.type, job.name, insecure), rule.params({"scope": "all"}), context))
 
 
-def test_what_it_names_is_there() -> None:
+def test_job_file_arguments_are_mounted_and_script_is_documented() -> None:
     (container,) = POD["containers"]
     mounts = {mount["mountPath"] for mount in container["volumeMounts"]}
-    files = [word for word in container["args"] if word.startswith("/")]
+    files = [argument for argument in container["args"] if argument.startswith("/")]
     assert {str(Path(file).parent) for file in files} <= mounts
     assert "/script/copy_data.py" in container["command"][2]
     assert (
@@ -36,8 +36,8 @@ def test_what_it_names_is_there() -> None:
     )
 
 
-def test_it_installs_what_the_tests_run_with_and_nothing_else() -> None:
-    """It holds the passwords of two instances."""
+def test_job_installs_pinned_client_with_hashes() -> None:
+    """The Job has the passwords of two instances, so it must not install unverified packages."""
     command = POD["containers"][0]["command"][2]
     (pinned,) = re.findall(r"valkey==[\d.]+(?: --hash=sha256:[0-9a-f]{64})+", command)
     constraints = (CHECKOUT / "constraints.txt").read_text().replace(" \\\n   ", "")

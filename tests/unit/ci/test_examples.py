@@ -1,4 +1,4 @@
-"""The CI examples are what the CI systems accept, and do what the documentation says."""
+"""The GitHub Actions and GitLab CI examples: schema validity, and the Pulumi commands that they run."""
 
 import subprocess
 import sys
@@ -11,7 +11,7 @@ import yaml
 CHECKOUT = Path(__file__).parents[3]
 GITHUB = CHECKOUT / "examples" / "ci" / "github-actions.yml"
 GITLAB = CHECKOUT / "examples" / "ci" / "gitlab-ci.yml"
-#: What the three kinds of jobs run, in both examples.
+#: The commands that both examples must run, by job.
 COMMANDS = {
     "preview": 'pulumi preview --stack "$STACK" --non-interactive '
     '--policy-pack policies --policy-pack-config "policies/profiles/$STACK.json"',
@@ -23,7 +23,7 @@ COMMANDS = {
 
 
 def github_commands() -> dict[str, str]:
-    """The command of each job's step that is called as one of ours."""
+    """Return the `run` script of each step whose name is in COMMANDS."""
     jobs: dict[str, Any] = yaml.safe_load(GITHUB.read_text())["jobs"]
     steps = [step for job in jobs.values() for step in job["steps"]]
     return {step["name"]: step["run"].strip() for step in steps if step.get("name") in COMMANDS}
@@ -41,19 +41,19 @@ def check_gitlab(pipeline: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
 
 
-def test_gitlabs_own_schema_accepts_the_pipeline() -> None:
-    done = check_gitlab(GITLAB)
-    assert done.returncode == 0, done.stdout
+def test_gitlab_example_matches_schema() -> None:
+    result = check_gitlab(GITLAB)
+    assert result.returncode == 0, result.stdout
 
 
-def test_gitlabs_own_schema_would_find_a_mistake(tmp_path: Path) -> None:
-    spoilt = tmp_path / "pipeline.yml"
-    spoilt.write_text(GITLAB.read_text().replace("action: prepare", "action: prepared"))
-    assert check_gitlab(spoilt).returncode == 1
+def test_gitlab_schema_rejects_invalid_pipeline(tmp_path: Path) -> None:
+    invalid = tmp_path / "pipeline.yml"
+    invalid.write_text(GITLAB.read_text().replace("action: prepare", "action: prepared"))
+    assert check_gitlab(invalid).returncode == 1
 
 
-def test_what_jobs_of_the_pipeline_refer_to_is_there() -> None:
-    """The schema doesn't look at names."""
+def test_gitlab_jobs_reference_existing_templates_and_stages() -> None:
+    """The schema does not check references to other jobs or to stages."""
     jobs: dict[str, Any] = yaml.safe_load(GITLAB.read_text())
     stages = jobs.pop("stages")
     for name, job in jobs.items():
@@ -63,7 +63,7 @@ def test_what_jobs_of_the_pipeline_refer_to_is_there() -> None:
 
 
 @pytest.mark.parametrize("commands", [github_commands, gitlab_commands])
-def test_both_run_the_same_commands(commands: Any) -> None:
+def test_both_examples_run_the_same_commands(commands: Any) -> None:
     assert commands() == COMMANDS
 
 

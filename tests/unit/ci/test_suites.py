@@ -1,4 +1,4 @@
-"""The Makefile's test suites leave no test file out."""
+"""The Makefile's test suites: coverage of all test files, and selection with PART."""
 
 import os
 import shlex
@@ -9,26 +9,28 @@ CHECKOUT = Path(__file__).parents[3]
 
 
 def make(*arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run make without the flags and variables of a make that may be running this test."""
+    """Run `make --dry-run` without inheriting flags and variables from a parent make."""
     command = ["make", "--dry-run", *arguments]
     env = {"PATH": os.environ["PATH"]}
     return subprocess.run(command, cwd=CHECKOUT, env=env, capture_output=True, text=True, check=False, timeout=60)
 
 
 def pytest_commands(*arguments: str) -> list[list[str]]:
-    done = make(*arguments)
-    assert done.returncode == 0, done.stderr
-    return [shlex.split(line.partition(" -m pytest ")[2]) for line in done.stdout.splitlines() if " -m pytest " in line]
+    result = make(*arguments)
+    assert result.returncode == 0, result.stderr
+    return [
+        shlex.split(line.partition(" -m pytest ")[2]) for line in result.stdout.splitlines() if " -m pytest " in line
+    ]
 
 
 def marker_expressions(commands: list[list[str]], file: Path) -> list[str]:
-    """Return the `-m` expression of each command that collects `file`; an empty string stands for none."""
+    """Return the `-m` expression of each command that collects `file`; an empty string means no `-m`."""
     found: list[str] = []
-    for words in commands:
-        paths = [word for word in words if word.startswith("tests/")]
-        ignored = [word.removeprefix("--ignore=") for word in words if word.startswith("--ignore=")]
+    for argv in commands:
+        paths = [argument for argument in argv if argument.startswith("tests/")]
+        ignored = [argument.removeprefix("--ignore=") for argument in argv if argument.startswith("--ignore=")]
         if any(map(file.is_relative_to, paths)) and not any(map(file.is_relative_to, ignored)):
-            found.append(words[words.index("-m") + 1] if "-m" in words else "")
+            found.append(argv[argv.index("-m") + 1] if "-m" in argv else "")
     return sorted(found)
 
 
@@ -40,16 +42,16 @@ def test_every_test_belongs_to_a_suite() -> None:
     assert [str(file) for file in files if marker_expressions(commands, file) not in complete] == []
 
 
-def test_a_folder_outside_the_suites_would_be_noticed() -> None:
+def test_directory_outside_all_suites_is_detected() -> None:
     assert marker_expressions(pytest_commands("test", "test-full"), Path("tests/e2e/new/test_new.py")) == []
 
 
-def test_one_part_runs_alone() -> None:
+def test_part_selects_a_single_suite() -> None:
     (command,) = pytest_commands("test-full", "PART=scaling")
     assert command[-1] == "tests/e2e/scaling"
 
 
-def test_an_unknown_part_is_refused_with_the_list_of_parts() -> None:
-    done = make("test-full", "PART=scale")
-    assert done.returncode != 0
-    assert "scaling" in done.stderr
+def test_unknown_part_is_rejected_with_valid_names() -> None:
+    result = make("test-full", "PART=scale")
+    assert result.returncode != 0
+    assert "scaling" in result.stderr

@@ -19,18 +19,18 @@ def test_key_depends_on_content_order_and_part_boundaries() -> None:
 
 def test_entry_is_created_once(tmp_path: Path) -> None:
     entry = tmp_path / "made" / "tool-1"
-    made: list[Path] = []
+    work_dirs: list[Path] = []
 
     def make(work_dir: Path) -> None:
-        made.append(work_dir)
+        work_dirs.append(work_dir)
         (work_dir / entry.name).mkdir()
         (work_dir / entry.name / "program").write_text("content")
 
     assert make_once(entry, make) is True
     assert make_once(entry, make) is False
     assert (entry / "program").read_text() == "content"
-    assert len(made) == 1
-    assert not made[0].exists()
+    assert len(work_dirs) == 1
+    assert not work_dirs[0].exists()
 
 
 def test_failed_build_leaves_only_the_lock_file(tmp_path: Path) -> None:
@@ -79,9 +79,9 @@ def test_concurrent_callers_build_the_entry_once(tmp_path: Path) -> None:
         waited.append("waiting")
         may_finish.touch()
 
-    made = make_once(entry, lambda _: pytest.fail("made twice"), on_wait=on_wait)
+    created = make_once(entry, lambda _: pytest.fail("entry was built twice"), on_wait=on_wait)
     first.join(10)
-    assert (made, waited, entry.read_text(), started.read_text()) == (False, ["waiting"], "whole", "x")
+    assert (created, waited, entry.read_text(), started.read_text()) == (False, ["waiting"], "whole", "x")
 
 
 def test_next_build_cleans_up_after_a_killed_build(tmp_path: Path) -> None:

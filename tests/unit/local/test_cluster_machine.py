@@ -152,11 +152,13 @@ def test_service_waits_for_its_dependencies(tmp_path: Path, supervise: Callable[
 def test_reload_affects_only_changed_services(
     tmp_path: Path, supervise: Callable[..., subprocess.Popen[bytes]]
 ) -> None:
-    stays, goes = _shell("stays", "exec sleep 60"), _shell("goes", "exec sleep 60")
-    process = supervise(stays, goes)
+    unchanged, to_disable = _shell("stays", "exec sleep 60"), _shell("goes", "exec sleep 60")
+    process = supervise(unchanged, to_disable)
     _eventually(lambda: _pid(tmp_path, "stays") and _pid(tmp_path, "goes"))
     kept, stopped = _pid(tmp_path, "stays"), _pid(tmp_path, "goes")
-    write_services(tmp_path, stays, _shell("goes", "exec sleep 60", enabled=False), _shell("comes", "exec sleep 61"))
+    write_services(
+        tmp_path, unchanged, _shell("goes", "exec sleep 60", enabled=False), _shell("comes", "exec sleep 61")
+    )
     process.send_signal(signal.SIGHUP)
     _eventually(lambda: _pid(tmp_path, "comes"))
     _eventually(lambda: not Path(f"/proc/{stopped}").exists())

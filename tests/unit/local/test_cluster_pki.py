@@ -34,11 +34,11 @@ def _names(certificate: x509.Certificate) -> tuple[str, set[str]]:
 
 
 def test_every_certificate_is_signed_by_the_ca(layout: Layout) -> None:
-    authority = _certificate(layout, "ca")
+    ca = _certificate(layout, "ca")
     identities = pki.identities(layout, API_ADDRESS)
     assert len(identities) == len({identity.file for identity in identities}) >= 16
     for identity in identities:
-        _certificate(layout, identity.file).verify_directly_issued_by(authority)
+        _certificate(layout, identity.file).verify_directly_issued_by(ca)
 
 
 def test_kubelet_certificate_identifies_only_its_node(layout: Layout) -> None:

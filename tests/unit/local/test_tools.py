@@ -10,7 +10,7 @@ from local.toolchain import build, recipes
 
 
 @pytest.fixture
-def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def host_bin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Simulate a host without tools, and return an empty directory on its PATH."""
     folder = tmp_path / "machine"
     folder.mkdir()
@@ -32,54 +32,54 @@ def program(folder: Path, name: str, output: str = "") -> Path:
     return folder / name
 
 
-def needed() -> set[str]:
+def recipes_to_build() -> set[str]:
     return {recipe.name for recipe in tools._required_recipes(tools._find_host_tools())}
 
 
-def built(recipe: recipes.Recipe) -> None:
+def fake_build(recipe: recipes.Recipe) -> None:
     """Create a fake cache entry for the recipe."""
     for name in recipe.programs:
         program(build.entry_of(recipe), name, output=f"built {name}")
 
 
-def test_empty_host_builds_all_tools_longest_first(machine: Path) -> None:
-    del machine
+def test_empty_host_builds_all_tools_longest_first(host_bin: Path) -> None:
+    del host_bin
     order = tools._required_recipes(tools._find_host_tools())
     assert {recipe.name for recipe in order} == {recipe.name for recipe in recipes.TOOLS_TO_RUN}
     assert order[0] is recipes.PROVIDER
 
 
-def test_pulumi_and_language_host_on_path_are_not_built(machine: Path) -> None:
-    program(machine, "pulumi", "v3.270.0")
-    assert "pulumi" not in needed()
-    assert "pulumi-language-python" in needed()
-    program(machine, "pulumi-language-python")
-    assert "pulumi-language-python" not in needed()
+def test_pulumi_and_language_host_on_path_are_not_built(host_bin: Path) -> None:
+    program(host_bin, "pulumi", "v3.270.0")
+    assert "pulumi" not in recipes_to_build()
+    assert "pulumi-language-python" in recipes_to_build()
+    program(host_bin, "pulumi-language-python")
+    assert "pulumi-language-python" not in recipes_to_build()
 
 
-def test_language_host_next_to_a_symlinked_pulumi_is_found(machine: Path, tmp_path: Path) -> None:
-    (machine / "pulumi").symlink_to(program(tmp_path / "opt", "pulumi", "v3.270.0"))
+def test_language_host_next_to_a_symlinked_pulumi_is_found(host_bin: Path, tmp_path: Path) -> None:
+    (host_bin / "pulumi").symlink_to(program(tmp_path / "opt", "pulumi", "v3.270.0"))
     program(tmp_path / "opt", "pulumi-language-python")
-    assert {"pulumi", "pulumi-language-python"}.isdisjoint(needed())
+    assert {"pulumi", "pulumi-language-python"}.isdisjoint(recipes_to_build())
 
 
-def test_language_host_is_used_even_if_pulumi_is_too_old(machine: Path) -> None:
-    program(machine, "pulumi", "v3.1.0")
-    program(machine, "pulumi-language-python")
-    assert "pulumi" in needed()
-    assert "pulumi-language-python" not in needed()
+def test_language_host_is_used_even_if_pulumi_is_too_old(host_bin: Path) -> None:
+    program(host_bin, "pulumi", "v3.1.0")
+    program(host_bin, "pulumi-language-python")
+    assert "pulumi" in recipes_to_build()
+    assert "pulumi-language-python" not in recipes_to_build()
 
 
-def test_host_kubectl_is_used_but_kubernetes_is_still_built(machine: Path) -> None:
-    host_kubectl = program(machine, "kubectl", "Client Version: v1.34.1")
+def test_host_kubectl_is_used_but_kubernetes_is_still_built(host_bin: Path) -> None:
+    host_kubectl = program(host_bin, "kubectl", "Client Version: v1.34.1")
     assert tools._find_host_tools()["kubectl"] == host_kubectl
-    assert "kubernetes" in needed()
+    assert "kubernetes" in recipes_to_build()
 
 
-def test_ensure_combines_host_tools_and_built_tools(machine: Path) -> None:
-    host_kubectl = program(machine, "kubectl", "Client Version: v1.34.1")
+def test_ensure_combines_host_tools_and_built_tools(host_bin: Path) -> None:
+    host_kubectl = program(host_bin, "kubectl", "Client Version: v1.34.1")
     for recipe in recipes.TOOLS_TO_RUN:
-        built(recipe)
+        fake_build(recipe)
     found = tools.ensure(Progress())
     assert found == tools.ensure(Progress())
     assert found.kubectl == host_kubectl
@@ -91,11 +91,11 @@ def test_ensure_combines_host_tools_and_built_tools(machine: Path) -> None:
     assert {"pulumi-language-python", "pulumi-language-python-exec", "pulumi-resource-pulumi-python"} <= names
 
 
-def test_present_returns_none_until_all_tools_are_built(machine: Path) -> None:
-    del machine
+def test_present_returns_none_until_all_tools_are_built(host_bin: Path) -> None:
+    del host_bin
     assert tools.present() is None
     for recipe in recipes.TOOLS_TO_RUN:
-        built(recipe)
+        fake_build(recipe)
     assert tools.present() == tools.ensure(Progress())
 
 

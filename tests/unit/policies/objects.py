@@ -63,14 +63,16 @@ def container(name: str = "server", **changes: Any) -> dict[str, Any]:
 
 
 def pod_spec(*containers: dict[str, Any], **changes: Any) -> dict[str, Any]:
-    own = {"labelSelector": {"matchLabels": dict(LABELS)}}
+    selector = {"labelSelector": {"matchLabels": dict(LABELS)}}
     return {
         "containers": list(containers) or [container()],
         "terminationGracePeriodSeconds": 60.0,
         "securityContext": {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}},
         "affinity": {
             "podAntiAffinity": {
-                "requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "kubernetes.io/hostname", **own}]
+                "requiredDuringSchedulingIgnoredDuringExecution": [
+                    {"topologyKey": "kubernetes.io/hostname", **selector}
+                ]
             }
         },
         "topologySpreadConstraints": [
@@ -78,7 +80,7 @@ def pod_spec(*containers: dict[str, Any], **changes: Any) -> dict[str, Any]:
                 "topologyKey": "topology.kubernetes.io/zone",
                 "maxSkew": 1.0,
                 "whenUnsatisfiable": "DoNotSchedule",
-                **own,
+                **selector,
             }
         ],
         "volumes": [
@@ -139,9 +141,9 @@ def budget(**changes: Any) -> Resource:
 
 
 def network_policy(*rules: dict[str, Any], **changes: Any) -> Resource:
-    own = {"podSelector": {"matchLabels": LABELS}}
-    good = [{"ports": [{"port": 6379.0}]}, {"ports": [{"port": 16379.0}], "from": [own]}]
-    spec = {**own, "policyTypes": ["Ingress"], "ingress": list(rules) or good, **changes}
+    selector = {"podSelector": {"matchLabels": LABELS}}
+    good = [{"ports": [{"port": 6379.0}]}, {"ports": [{"port": 16379.0}], "from": [selector]}]
+    spec = {**selector, "policyTypes": ["Ingress"], "ingress": list(rules) or good, **changes}
     return resource("NetworkPolicy", "cache", {"spec": spec})
 
 
@@ -170,7 +172,7 @@ def topology(layout: Mapping[str, str] | Any, **more: Any) -> Resource:
     return Resource(urn, SLOT_ASSIGNMENT, "cache", {"layout": layout, **more})
 
 
-PLAIN = {"app": "cache"}
+CUSTOM_LABELS = {"app": "cache"}
 
 
 def with_custom_labels(original: Resource) -> Resource:
@@ -182,7 +184,7 @@ def with_custom_labels(original: Resource) -> Resource:
 
 def _relabeled(value: Any) -> Any:
     if value == LABELS:
-        return dict(PLAIN)
+        return dict(CUSTOM_LABELS)
     if isinstance(value, Mapping):
         return {key: _relabeled(part) for key, part in value.items()}
     if isinstance(value, list):
@@ -226,12 +228,12 @@ def with_value(original: Resource, path: tuple[str | int, ...], value: Any) -> R
 def paths(value: Any, at: tuple[str | int, ...] = ()) -> list[tuple[str | int, ...]]:
     """Return every path in nested data, parents first."""
     if isinstance(value, Mapping):
-        inside = [(key, part) for key, part in value.items()]
+        children = [(key, part) for key, part in value.items()]
     elif isinstance(value, list):
-        inside = list(enumerate(value))
+        children = list(enumerate(value))
     else:
         return []
     found: list[tuple[str | int, ...]] = []
-    for key, part in inside:
+    for key, part in children:
         found += [(*at, key), *paths(part, (*at, key))]
     return found

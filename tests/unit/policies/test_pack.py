@@ -106,14 +106,14 @@ def test_unknown_name_in_a_profile_is_rejected(profile: dict[str, Any], expected
     for name, config in {"grace-period": {"seconds": 5}, "all": {}, **profile}.items():
         request.policyConfig[name].enforcementLevel = proto.MANDATORY
         request.policyConfig[name].properties.update(config)
-    with pytest.raises(AbortedError) as refused:
+    with pytest.raises(AbortedError) as raised:
         pack.Configure(request, GrpcContext())
-    assert str(refused.value).splitlines() == ["invalid policy profile", expected]
+    assert str(raised.value).splitlines() == ["invalid policy profile", expected]
 
 
 def test_related_object_is_reported_by_the_stack_validation() -> None:
     resources = [with_custom_labels(one) for one in (statefulset(), config_map("requirepass hunter2\nmaxmemory 1mb\n"))]
-    reported = [(rule, text) for rule, text in analyzed(servicer(), resources) if rule == "no-plain-password"]
+    reported = [(rule, text) for rule, text in analyze(servicer(), resources) if rule == "no-plain-password"]
     assert reported == [
         (
             "no-plain-password",
@@ -128,7 +128,7 @@ def struct(props: Any) -> Struct:
     return result
 
 
-def analyzed(
+def analyze(
     pack: _PolicyAnalyzerServicer, resources: list[Resource], final: list[Resource] | None = None
 ) -> list[tuple[str, str]]:
     """Send the resources to the pack as the engine does, and return (rule, first line) of each violation.
@@ -195,9 +195,9 @@ def test_analyzer_info_lists_every_rule_with_its_schema() -> None:
 
 def test_violations_are_reported_under_the_rule_name() -> None:
     good = servicer("staging")
-    assert analyzed(good, everything()) == []
+    assert analyze(good, everything()) == []
     bad = [with_server(image="valkey/valkey:latest") if one.kind == "StatefulSet" else one for one in everything()]
-    [(rule, message)] = analyzed(servicer("staging"), bad)
+    [(rule, message)] = analyze(servicer("staging"), bad)
     assert rule == "image-pinned"
     assert message.startswith("StatefulSet data/cache: container server uses image valkey/valkey:latest")
 
@@ -208,15 +208,15 @@ def test_unknown_values_are_converted_without_raising() -> None:
 
 
 def test_image_is_checked_once_it_is_known() -> None:
-    assert "image-pinned" not in dict(analyzed(servicer(), [with_server(image=UNKNOWN_STRING_VALUE)]))
-    assert "image-pinned" in dict(analyzed(servicer(), [with_server(image="valkey/valkey:latest")]))
+    assert "image-pinned" not in dict(analyze(servicer(), [with_server(image=UNKNOWN_STRING_VALUE)]))
+    assert "image-pinned" in dict(analyze(servicer(), [with_server(image="valkey/valkey:latest")]))
 
 
 def test_second_analysis_of_a_resource_uses_the_new_inputs() -> None:
     """`pulumi up` analyzes each resource twice: in the preview and in the update."""
     pack = servicer()
-    assert "image-pinned" not in dict(analyzed(pack, [statefulset()]))
-    assert "image-pinned" in dict(analyzed(pack, [with_server(image="valkey/valkey:latest")]))
+    assert "image-pinned" not in dict(analyze(pack, [statefulset()]))
+    assert "image-pinned" in dict(analyze(pack, [with_server(image="valkey/valkey:latest")]))
 
 
 def test_secret_stack_config_is_not_reported_as_plain_text(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -226,8 +226,8 @@ def test_secret_stack_config_is_not_reported_as_plain_text(monkeypatch: pytest.M
     monkeypatch.setenv("PULUMI_CONFIG", json.dumps({"team:password": "hunter2", "team:more": '{"password": "x1"}'}))
     for secret, count in ((["team:password", "team:more"], 0), (["team:more"], 1), ([], 2)):
         monkeypatch.setenv("PULUMI_CONFIG_SECRET_KEYS", json.dumps(secret))
-        answer = servicer().Analyze(request, None)
-        assert len([one for one in answer.diagnostics if one.policyName == "no-plain-password"]) == count
+        response = servicer().Analyze(request, None)
+        assert len([one for one in response.diagnostics if one.policyName == "no-plain-password"]) == count
 
 
 @pytest.mark.parametrize("rule", [rule.name for rule in RULES if rule.needs_previous_state])
@@ -262,7 +262,7 @@ def test_secret_helm_value_is_not_reported_as_plain_text() -> None:
     def violations(password: object) -> list[str]:
         props = {"chart": "valkey", "values": {"auth": {"password": password}}}
         release = Resource(f"urn:pulumi:prod::team::{kind}::valkey", kind, "valkey", props)
-        return [text for rule, text in analyzed(servicer(), [release]) if rule == "no-plain-password"]
+        return [text for rule, text in analyze(servicer(), [release]) if rule == "no-plain-password"]
 
     assert violations(secret) == []
     assert len(violations("hunter2")) == 1
@@ -270,12 +270,12 @@ def test_secret_helm_value_is_not_reported_as_plain_text() -> None:
 
 def test_deleted_resource_is_absent_even_if_the_engine_lists_it() -> None:
     """After a refresh, the engine's final list includes resources that it is deleting."""
-    there = everything()
-    left = [one for one in there if one.kind not in ("StatefulSet", "NetworkPolicy")]
-    reported = analyzed(single_rule("data-kept", Deployed(*there)), left, final=there)
+    deployed = everything()
+    remaining = [one for one in deployed if one.kind not in ("StatefulSet", "NetworkPolicy")]
+    reported = analyze(single_rule("data-kept", Deployed(*deployed)), remaining, final=deployed)
     assert reported == [("data-kept", "StatefulSet data/cache: would be deleted, which can lose its data")]
-    left = [one for one in there if one.kind != "NetworkPolicy"]
-    reported = analyzed(single_rule("network-policy", Deployed()), left, final=there)
+    remaining = [one for one in deployed if one.kind != "NetworkPolicy"]
+    reported = analyze(single_rule("network-policy", Deployed()), remaining, final=deployed)
     assert reported == [("network-policy", "StatefulSet data/cache: no ingress NetworkPolicy selects its Pods")]
 
 
@@ -284,12 +284,12 @@ def test_replacement_is_detected_by_its_new_generated_name() -> None:
     metadata = {**claim().props["metadata"], "name": "data-0a1b2c3d"}
     before = replace(claim(), props={**claim().props, "metadata": metadata})
     after = replace(before, props={"metadata": {**metadata, "name": "data-4e5f6071"}})
-    assert analyzed(single_rule("data-kept", Deployed(before)), [before], final=[before]) == []
-    [(_, reported)] = analyzed(single_rule("data-kept", Deployed(before)), [before], final=[after])
+    assert analyze(single_rule("data-kept", Deployed(before)), [before], final=[before]) == []
+    [(_, reported)] = analyze(single_rule("data-kept", Deployed(before)), [before], final=[after])
     assert reported.endswith("would be replaced because metadata.name changed")
 
 
-def large() -> list[Registered]:
+def large_cluster() -> list[Registered]:
     """Return the resources of a cluster of 16 shards with 2 replicas each."""
 
     def program() -> None:
@@ -308,11 +308,11 @@ def large() -> list[Registered]:
 def test_large_cluster_is_evaluated_within_the_budget() -> None:
     resources = [
         Resource(f"urn:pulumi:dev::valkey::valkey:index:Cluster${one.type}::{one.name}", one.type, one.name, one.inputs)
-        for one in large()
+        for one in large_cluster()
     ]
     assert len(resources) > 80
     pack = servicer()
     started = time.process_time()
-    analyzed(pack, resources)
+    analyze(pack, resources)
     took = time.process_time() - started
     assert took < CPU_TIMEOUT_S, f"{took:.2f} s"

@@ -158,7 +158,7 @@ RELATED = {
 }
 
 
-def raw(rule: str, **pods: Any) -> list[Resource]:
+def unlabeled_instance(rule: str, **pods: Any) -> list[Resource]:
     """Return a hand-written instance without Valkey labels, including the rule's object from RELATED."""
     claims = [{"name": "own", "persistentVolumeClaim": {"claimName": "data-cache-0"}}]
     volumes = [*objects.pod_spec()["volumes"], *claims]
@@ -176,7 +176,7 @@ def raw(rule: str, **pods: Any) -> list[Resource]:
 @pytest.mark.parametrize("rule", RELATED)
 def test_object_related_to_an_unlabeled_workload_is_checked(rule: str) -> None:
     params = {"classes": ["gold"]} if rule == "approved-storage-classes" else {}
-    for resources in (raw(rule), raw(rule)[::-1]):
+    for resources in (unlabeled_instance(rule), unlabeled_instance(rule)[::-1]):
         assert [one.resource.kind for one in run_rule(rule, Case(resources, params=params))] == [RELATED[rule].kind]
 
 
@@ -184,13 +184,13 @@ def test_object_related_to_an_unlabeled_workload_is_checked(rule: str) -> None:
 def test_object_that_serves_another_workload_is_skipped(rule: str) -> None:
     """The Valkey workload is in another namespace, or is neither selected by the object nor mounts it."""
     params = {"classes": ["gold"]} if rule == "approved-storage-classes" else {}
-    workload, *supporting = raw(rule)
-    away = copy.deepcopy(dict(workload.props))
-    away["metadata"]["namespace"] = "elsewhere"
+    workload, *supporting = unlabeled_instance(rule)
+    other_namespace = copy.deepcopy(dict(workload.props))
+    other_namespace["metadata"]["namespace"] = "elsewhere"
     other = copy.deepcopy(dict(workload.props))
     other["spec"]["template"]["metadata"]["labels"] = {"app": "other"}
     other["spec"]["template"]["spec"]["volumes"] = []
-    for props in (away, other):
+    for props in (other_namespace, other):
         resources = [Resource(workload.urn, workload.type, workload.name, props, protect=True), *supporting]
         assert {one.resource.kind for one in run_rule(rule, Case(resources, params=params))} <= {"StatefulSet"}
 
@@ -198,13 +198,17 @@ def test_object_that_serves_another_workload_is_skipped(rule: str) -> None:
 @pytest.mark.parametrize("rule", RELATED)
 def test_object_is_skipped_while_its_relation_is_unknown(rule: str) -> None:
     params = {"classes": ["gold"]} if rule == "approved-storage-classes" else {}
-    resources = raw(rule)
+    resources = unlabeled_instance(rule)
     number = next(number for number, one in enumerate(resources) if one.kind == RELATED[rule].kind)
     by_name = RELATED[rule].kind in ("ConfigMap", "PersistentVolumeClaim")
     selector = "podSelector" if rule == "network-policy" else "selector"
     for path in (("metadata",), ("metadata", "namespace"), ("metadata", "name") if by_name else ("spec", selector)):
-        there = [*resources[:number], objects.with_unknown(resources[number], path), *resources[number + 1 :]]
-        assert run_rule(rule, Case(there, params=params)) == [], path
+        with_unknown_relation = [
+            *resources[:number],
+            objects.with_unknown(resources[number], path),
+            *resources[number + 1 :],
+        ]
+        assert run_rule(rule, Case(with_unknown_relation, params=params)) == [], path
 
 
 def test_password_in_an_env_config_map_is_reported() -> None:
@@ -232,10 +236,12 @@ def test_pvc_named_after_a_volume_claim_template_is_in_scope() -> None:
 
 def test_container_name_server_identifies_valkey_only_in_components() -> None:
     """An admin UI with Valkey labels and a container named `server` is not a Valkey server."""
-    page = objects.pods(containers=[objects.container(image="acme/page:1.0.0", command=["page"])])
-    assert run_rule("disruption-budget", Case([page])) == []
-    ours = replace(page, urn="urn:pulumi:x::valkey::valkey:index:Cluster$kubernetes:apps/v1:StatefulSet::cache")
-    assert len(run_rule("disruption-budget", Case([ours]))) == 1
+    admin_ui = objects.pods(containers=[objects.container(image="acme/page:1.0.0", command=["page"])])
+    assert run_rule("disruption-budget", Case([admin_ui])) == []
+    in_component = replace(
+        admin_ui, urn="urn:pulumi:x::valkey::valkey:index:Cluster$kubernetes:apps/v1:StatefulSet::cache"
+    )
+    assert len(run_rule("disruption-budget", Case([in_component]))) == 1
 
 
 def test_selectorless_service_is_matched_by_its_instance_label() -> None:
@@ -265,9 +271,9 @@ def test_each_form_of_all_sources_is_recognized(peer: dict[str, Any]) -> None:
 
 
 def test_deleted_pvc_of_an_unlabeled_workload_is_reported() -> None:
-    workload, *supporting = raw("protected")
-    gone = [one for one in supporting if one.kind == "PersistentVolumeClaim"]
-    reported = run_rule("data-kept", Case([workload], before=[workload, *gone]))
+    workload, *supporting = unlabeled_instance("protected")
+    deleted = [one for one in supporting if one.kind == "PersistentVolumeClaim"]
+    reported = run_rule("data-kept", Case([workload], before=[workload, *deleted]))
     assert [one.resource.kind for one in reported] == ["PersistentVolumeClaim"]
 
 
@@ -276,8 +282,8 @@ SERVERS = {
     "with modules": {"image": "mirror.example:5000/x/valkey-bundle@sha256:" + "1" * 64},
     "Bitnami image": {"image": "bitnami/valkey-cluster"},
     "versioned image name": {"image": "quay.io/sclorg/valkey-8-c10s"},
-    "by its command": {"image": "acme/cache:1", "command": ["/usr/bin/valkey-server", "/x.conf"]},
-    "behind an init": {"image": "acme/cache:1", "command": ["tini", "--"], "args": ["valkey-sentinel", "/x.conf"]},
+    "server command": {"image": "acme/cache:1", "command": ["/usr/bin/valkey-server", "/x.conf"]},
+    "under tini": {"image": "acme/cache:1", "command": ["tini", "--"], "args": ["valkey-sentinel", "/x.conf"]},
     "in a script": {"image": "acme/cache:1", "command": ["sh", "-c", "cp /a /b && exec valkey-server /b --port 1"]},
     "after a wait loop": {
         "image": "valkey/valkey:9",
@@ -291,28 +297,31 @@ SERVERS = {
         "image": "acme/cache:1",
         "command": ["sh", "-c", "ls; exec tini -- gosu valkey nice -n 5 valkey-server /b"],
     },
-    "with a variable": {"image": "acme/cache:1", "command": ["sh", "-c", "A=1 B=2 valkey-server /b"]},
+    "after variable assignments": {"image": "acme/cache:1", "command": ["sh", "-c", "A=1 B=2 valkey-server /b"]},
     "in a longer script": {"image": "acme/cache:1", "command": ["sh", "-c", "set -e\nvalkey-server /b\n"]},
 }
 NON_SERVERS = {
-    "an exporter": {"image": "example/valkey-exporter:latest"},
-    "an operator": {"image": "example/valkey-operator:1", "args": ["--server", "valkey-server"]},
-    "a tool": {"image": "valkey-admin"},
+    "exporter": {"image": "example/valkey-exporter:latest"},
+    "operator": {"image": "example/valkey-operator:1", "args": ["--server", "valkey-server"]},
+    "admin tool": {"image": "valkey-admin"},
     "Redis": {"image": "redis:8"},
     "backup with valkey-cli": {"image": "valkey/valkey:9", "command": ["valkey-cli", "--rdb", "/x"]},
     "host named valkey-server": {"image": "busybox", "command": ["nc", "-z", "valkey-server", "6379"]},
     "valkey-cli under timeout": {"image": "valkey/valkey:9", "command": ["timeout", "60", "valkey-cli", "ping"]},
-    "a toolbox": {"image": "valkey/valkey:9", "command": ["sh", "-c", "sleep infinity"]},
+    "idle toolbox container": {"image": "valkey/valkey:9", "command": ["sh", "-c", "sleep infinity"]},
     "wait loop with valkey-cli": {
         "image": "valkey/valkey:9",
         "command": ["sh", "-c", "until valkey-cli ping; do sleep 1; done"],
     },
-    "an installation": {
+    "package installation": {
         "image": "debian",
         "command": ["sh", "-c", "env DEBIAN_FRONTEND=noninteractive apt-get install -y valkey-server"],
     },
-    "a list of packages": {"image": "alpine", "command": ["sh", "-c", 'P="curl valkey-server git"; apk add $P']},
-    "a client": {
+    "package list in a variable": {
+        "image": "alpine",
+        "command": ["sh", "-c", 'P="curl valkey-server git"; apk add $P'],
+    },
+    "wait loop with pgrep": {
         "image": "alpine",
         "command": ["sh", "-c", "apk add valkey-server; until pgrep valkey-server; do :; done"],
     },
@@ -320,8 +329,10 @@ NON_SERVERS = {
 
 
 def _unlabeled_workload(fields: dict[str, Any]) -> Resource:
-    stated = {"command": None, **fields}
-    return objects.with_custom_labels(objects.statefulset(spec=objects.pod_spec(objects.container("main", **stated))))
+    overrides = {"command": None, **fields}
+    return objects.with_custom_labels(
+        objects.statefulset(spec=objects.pod_spec(objects.container("main", **overrides)))
+    )
 
 
 @pytest.mark.parametrize("name", SERVERS)
@@ -337,11 +348,15 @@ def test_non_server_is_not_detected(name: str) -> None:
 
 
 def test_malformed_objects_do_not_crash_any_rule() -> None:
-    odds = itertools.cycle([None, [], {}, "x", 1.5, True, float("inf"), float("nan"), [None], [[]], {"a": [1]}])
+    bad_values = itertools.cycle([None, [], {}, "x", 1.5, True, float("inf"), float("nan"), [None], [[]], {"a": [1]}])
     everything = [*objects.everything(), objects.topology({"s0": "0-16383"})]
     for number, one in [*enumerate(everything)] * 3:
         for path in objects.paths(one.props):
-            malformed = [*everything[:number], objects.with_value(one, path, next(odds)), *everything[number + 1 :]]
+            malformed = [
+                *everything[:number],
+                objects.with_value(one, path, next(bad_values)),
+                *everything[number + 1 :],
+            ]
             for rule in BY_NAME:
                 run_rule(rule, Case(malformed, params={"maxSlots": 0}, before=everything))
 

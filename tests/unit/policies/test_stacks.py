@@ -117,19 +117,19 @@ def test_stack_passes_its_profile_with_replication_topologies(environment: str, 
 
 
 def test_documented_scale_in_passes_with_the_documented_exceptions() -> None:
-    now = config_of("prod")
-    loose, fewer = copy.deepcopy(now), copy.deepcopy(now)
-    loose["valkey:instances"]["catalog"]["protect"] = False
-    fewer["valkey:instances"]["catalog"] |= {"protect": False, "shards": 5}
-    back = copy.deepcopy(now)
-    back["valkey:instances"]["catalog"]["shards"] = 5
-    assert {rule for rule, _, _ in violations_of("prod", loose, before=now)} == {"protected"}
-    assert {rule for rule, _, _ in violations_of("prod", fewer, before=loose)} == {"protected", "data-kept"}
+    current = config_of("prod")
+    unprotected, scaled_in = copy.deepcopy(current), copy.deepcopy(current)
+    unprotected["valkey:instances"]["catalog"]["protect"] = False
+    scaled_in["valkey:instances"]["catalog"] |= {"protect": False, "shards": 5}
+    reprotected = copy.deepcopy(current)
+    reprotected["valkey:instances"]["catalog"]["shards"] = 5
+    assert {rule for rule, _, _ in violations_of("prod", unprotected, before=current)} == {"protected"}
+    assert {rule for rule, _, _ in violations_of("prod", scaled_in, before=unprotected)} == {"protected", "data-kept"}
     documented = (CHECKOUT / "docs/how-to/scale.md").read_text().partition("```json\n")[2].partition("```")[0]
     exceptions = json.loads(documented)
-    assert violations_of("prod", loose, before=now, rules=exceptions) == []
-    assert violations_of("prod", fewer, before=loose, rules=exceptions) == []
-    assert violations_of("prod", back, before=fewer) == []
+    assert violations_of("prod", unprotected, before=current, rules=exceptions) == []
+    assert violations_of("prod", scaled_in, before=unprotected, rules=exceptions) == []
+    assert violations_of("prod", reprotected, before=scaled_in) == []
 
 
 def test_minority_quorum_is_reported() -> None:

@@ -30,7 +30,7 @@ BAD: Cases = {
     },
     "default-user-closed": {
         "nopass": one(config_map("user default on nopass ~* +@all\n"), "valkey.conf allows user default"),
-        "no Secret at all": one(pods(volumes=NO_SECRET), "uses no Secret"),
+        "no Secret": one(pods(volumes=NO_SECRET), "uses no Secret"),
         "nopass in an ACL file": one(
             resource("ConfigMap", "cache-acl", {"data": {"users.acl": "user default on nopass ~* &* +@all\n"}}),
             "users.acl allows user default",
@@ -47,9 +47,9 @@ BAD: Cases = {
             "valkey.conf allows user ro to connect without a password (nopass)",
         ),
         "uppercase rules": one(config_map("USER default ON NOPASS ~* +@ALL\n"), "(nopass)"),
-        "off, and then on": one(config_map("user default off >x on nopass ~* +@all\n"), "(nopass)"),
-        "an empty password": one(config_map('requirepass ""\n'), "(requirepass is empty)"),
-        "an empty password on the command line": one(
+        "user disabled and then enabled": one(config_map("user default off >x on nopass ~* +@all\n"), "(nopass)"),
+        "empty password": one(config_map('requirepass ""\n'), "(requirepass is empty)"),
+        "empty password on the command line": one(
             with_server(command=["valkey-server", "--requirepass", ""]), "(requirepass is empty)"
         ),
         "only a TLS Secret": one(
@@ -74,7 +74,7 @@ BAD: Cases = {
             ),
             "uses no Secret",
         ),
-        "a file of one line": one(
+        "single-line ACL file": one(
             resource("ConfigMap", "cache-acl", {"data": {"users": "user default on nopass ~* +@all"}}),
             "users allows user",
         ),
@@ -83,9 +83,11 @@ BAD: Cases = {
         ),
     },
     "network-policy": {
-        "none": Case([statefulset()], ["no ingress NetworkPolicy"]),
-        "for egress only": Case([statefulset(), network_policy(policyTypes=["Egress"])], ["no ingress NetworkPolicy"]),
-        "of another namespace": Case(
+        "no NetworkPolicy": Case([statefulset()], ["no ingress NetworkPolicy"]),
+        "egress-only policy": Case(
+            [statefulset(), network_policy(policyTypes=["Egress"])], ["no ingress NetworkPolicy"]
+        ),
+        "policy in another namespace": Case(
             [
                 statefulset(),
                 resource("NetworkPolicy", "cache", {"metadata": {"name": "cache", "namespace": "other"}, "spec": {}}),
@@ -131,7 +133,7 @@ BAD: Cases = {
         ),
     },
     "exposed-service": {
-        "a load balancer without TLS": Case(
+        "load balancer without TLS": Case(
             [statefulset(), config_map("port 6379\n"), service("LoadBalancer")], ["LoadBalancer without TLS"]
         ),
         "NodePort without TLS or password": Case(
@@ -173,17 +175,17 @@ BAD: Cases = {
 GOOD: Cases = {
     "tls": {"TLS only": Case([statefulset(), config_map()])},
     "default-user-closed": {
-        "by the environment": one(
+        "Secret in an env variable": one(
             statefulset(
                 spec=pod_spec(
                     container(env=[{"name": "P", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}]), volumes=[]
                 )
             )
         ),
-        "by a projected Secret": one(
+        "projected Secret": one(
             pods(volumes=[{"name": "s", "projected": {"sources": [{"secret": {"name": "cache-auth"}}]}}])
         ),
-        "the default user off": one(config_map("user default off nopass\n")),
+        "default user disabled": one(config_map("user default off nopass\n")),
         "probe user without key access": one(config_map("user default off\nuser probe on nopass +ping\n")),
         "plaintext password is left to no-plain-password": Case(
             [pods(volumes=NO_SECRET), config_map("requirepass hunter2\nport 6379\n")]
@@ -193,7 +195,7 @@ GOOD: Cases = {
         ),
         "resetpass after nopass": one(config_map("user default on nopass resetpass >${PASSWORD}\n")),
         "empty requirepass with an aclfile": one(config_map('requirepass ""\naclfile /secret/users.acl\n')),
-        "injected": one(
+        "Vault agent injection": one(
             statefulset(
                 template={
                     "metadata": {"labels": LABELS, "annotations": {"vault.hashicorp.com/agent-inject": "true"}},
@@ -216,13 +218,11 @@ GOOD: Cases = {
                 volumes=[{"name": "run", "emptyDir": {}}],
             )
         ),
-        "by the hash of a password": Case(
-            [pods(volumes=NO_SECRET), config_map("user default on #0123abcd ~* +@all\nport 6379\n")]
-        ),
+        "password hash": Case([pods(volumes=NO_SECRET), config_map("user default on #0123abcd ~* +@all\nport 6379\n")]),
         "default user disabled without a Secret": Case(
             [pods(volumes=NO_SECRET), config_map("user default off\nuser app on #01 ~*\n")]
         ),
-        "by a reference that a webhook fills in": one(
+        "Vault reference resolved by a webhook": one(
             pods(
                 containers=[container(env=[{"name": "VALKEY_PASSWORD", "value": "vault:secret/data/valkey#password"}])],
                 volumes=NO_SECRET,
@@ -230,10 +230,10 @@ GOOD: Cases = {
         ),
     },
     "network-policy": {
-        "for the whole namespace": Case([statefulset(), network_policy(podSelector={})]),
+        "namespace-wide policy": Case([statefulset(), network_policy(podSelector={})]),
         "deny all": Case([statefulset(), network_policy(ingress=[])]),
-        "by default for ingress": Case([statefulset(), network_policy(policyTypes=[])]),
-        "a private network": Case([statefulset(), network_policy({"from": [{"ipBlock": {"cidr": "10.0.0.0/8"}}]})]),
+        "policyTypes defaults to Ingress": Case([statefulset(), network_policy(policyTypes=[])]),
+        "private network": Case([statefulset(), network_policy({"from": [{"ipBlock": {"cidr": "10.0.0.0/8"}}]})]),
         "cluster mode disabled": Case(
             [statefulset(), config_map("appendonly yes\n"), network_policy({"ports": [{"port": 16379.0}]})]
         ),
@@ -257,7 +257,9 @@ GOOD: Cases = {
             ]
         ),
         "ClusterIP Service": Case([pods(volumes=NO_SECRET), config_map("port 6379\n"), service()]),
-        "of other Pods": Case([statefulset(), config_map("port 1\n"), service("NodePort", selector={"app": "web"})]),
+        "Service selects other Pods": Case(
+            [statefulset(), config_map("port 1\n"), service("NodePort", selector={"app": "web"})]
+        ),
         "targets only the exporter": Case(
             [
                 pods(

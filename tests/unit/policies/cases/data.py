@@ -30,14 +30,14 @@ NAMESPACE = namespace("data")
 VOLUME = resource(
     "PersistentVolume", "disk", {"metadata": {"name": "disk"}, "spec": {"claimRef": {"namespace": "data", "name": "c"}}}
 )
-CLAIMING = statefulset(spec=pod_spec(volumes=[{"name": "data", "persistentVolumeClaim": {"claimName": "c"}}]))
+WITH_PVC = statefulset(spec=pod_spec(volumes=[{"name": "data", "persistentVolumeClaim": {"claimName": "c"}}]))
 THIRDS = {"s0": "0-5460", "s1": "5461-10921", "s2": "10922-16383"}
 HALVES = {"s0": "0-8191", "s1": "8192-16383"}
 
 BAD: Cases = {
     "persistence-retained": {
         "in memory": one(statefulset(volumeClaimTemplates=None), "no persistent volume"),
-        "a Deployment in memory": one(
+        "Deployment in memory": one(
             resource("Deployment", "cache", {"spec": {"template": {"spec": pod_spec()}}}), "in memory only"
         ),
         "StorageClass with the default reclaimPolicy": one(
@@ -61,11 +61,11 @@ BAD: Cases = {
         "PersistentVolume with Delete": one(
             resource("PersistentVolume", "v", {"spec": {"persistentVolumeReclaimPolicy": "Delete"}}), "Policy: Delete)"
         ),
-        "a Pod in memory": one(resource("Pod", "cache", {"spec": pod_spec()}), "in memory only"),
-        "a DaemonSet in memory": one(
+        "Pod in memory": one(resource("Pod", "cache", {"spec": pod_spec()}), "in memory only"),
+        "DaemonSet in memory": one(
             resource("DaemonSet", "cache", {"spec": {"template": {"spec": pod_spec()}}}), "in memory only"
         ),
-        "a volume that only another container mounts": one(
+        "PVC not mounted by the server": one(
             statefulset(spec=pod_spec(container(volumeMounts=[{"name": "config"}]))), "in memory only"
         ),
         "PersistentVolume with Recycle": one(
@@ -79,7 +79,7 @@ BAD: Cases = {
     "approved-storage-classes": {
         "unapproved class": one(claim(storageClassName="slow"), "StorageClass slow", classes=["fast"]),
         "default class": one(claim(storageClassName=None), "default StorageClass", classes=["fast"]),
-        "in a template": one(statefulset(), "StorageClass fast", classes=["gold"]),
+        "unapproved class in volumeClaimTemplates": one(statefulset(), "StorageClass fast", classes=["gold"]),
         "ephemeral volume": one(
             pods(volumes=[{"ephemeral": {"volumeClaimTemplate": {"spec": {"storageClassName": "slow"}}}}]),
             "StorageClass slow",
@@ -88,14 +88,14 @@ BAD: Cases = {
         "empty class": one(claim(storageClassName=""), "no StorageClass", classes=["fast"]),
     },
     "protected": {
-        "a StatefulSet": one(resource("StatefulSet", "cache"), "not protected from deletion"),
-        "a claim": one(resource("PersistentVolumeClaim", "data-cache-0"), "not protected"),
+        "StatefulSet": one(resource("StatefulSet", "cache"), "not protected from deletion"),
+        "PVC": one(resource("PersistentVolumeClaim", "data-cache-0"), "not protected"),
         "Secret listed in kinds": one(resource("Secret", "cache-auth"), "not protected", kinds=["Secret"]),
     },
     "data-kept": {
-        "deleted": Case([STACK], ["would be deleted"], before=[statefulset()]),
-        "a claim deleted": Case([STACK], ["would be deleted"], before=[claim()]),
-        "replaced": Case(
+        "StatefulSet deleted": Case([STACK], ["would be deleted"], before=[statefulset()]),
+        "PVC deleted": Case([STACK], ["would be deleted"], before=[claim()]),
+        "serviceName changed": Case(
             [statefulset(serviceName="other")],
             ["replaced because spec.serviceName"],
             before=[statefulset()],
@@ -109,22 +109,26 @@ BAD: Cases = {
         "podManagementPolicy changed": Case(
             [statefulset(podManagementPolicy="Parallel")], ["spec.podManagementPolicy"], before=[statefulset()]
         ),
-        "a claim replaced": Case([claim(storageClassName="slow")], ["spec.storageClassName changed"], before=[claim()]),
-        "class added": Case([claim()], ["spec.storageClassName changed"], before=[claim(storageClassName=None)]),
+        "storageClassName changed": Case(
+            [claim(storageClassName="slow")], ["spec.storageClassName changed"], before=[claim()]
+        ),
+        "storageClassName added": Case(
+            [claim()], ["spec.storageClassName changed"], before=[claim(storageClassName=None)]
+        ),
         "field set to its default": Case(
             [statefulset(podManagementPolicy="OrderedReady")], ["spec.podManagementPolicy"], before=[statefulset()]
         ),
         "volumeClaimTemplates changed": Case(
             [statefulset()], ["spec.volumeClaimTemplates"], before=[statefulset(volumeClaimTemplates=[{"spec": {}}])]
         ),
-        "its namespace deleted": Case([statefulset()], ["would be deleted"], before=[statefulset(), NAMESPACE]),
-        "its volume deleted": Case([CLAIMING], ["would be deleted"], before=[CLAIMING, VOLUME]),
+        "Namespace deleted": Case([statefulset()], ["would be deleted"], before=[statefulset(), NAMESPACE]),
+        "PersistentVolume deleted": Case([WITH_PVC], ["would be deleted"], before=[WITH_PVC, VOLUME]),
     },
     "slots-moved": {
         "one shard to two": Case(
             [topology(HALVES)], ["would migrate 8192 slots"], {"maxSlots": 100}, before=[topology({"s0": "0-16383"})]
         ),
-        "to more shards": Case(
+        "three shards to four": Case(
             [topology({"s0": "0-4095", "s1": "4096-8191", "s2": "8192-12287", "s3": "12288-16383"})],
             ["would migrate 8191 slots"],
             {"maxSlots": 4096},
@@ -159,7 +163,7 @@ GOOD: Cases = {
         "statically bound PVC": one(claim(storageClassName="", volumeName="disk-7"), classes=["fast"]),
     },
     "protected": {
-        "a Service needs no protection": one(service()),
+        "Service needs no protection": one(service()),
         "Sentinels hold no data": Case([replace(one, protect=False) for one in sentinels(3.0)]),
     },
     "data-kept": {
@@ -175,21 +179,21 @@ GOOD: Cases = {
         "unrelated Namespace deleted": Case([statefulset()], before=[statefulset(), namespace("other")]),
         "paused": Case([statefulset(replicas=0.0)], before=[statefulset()]),
         "resumed": Case([statefulset()], before=[statefulset(replicas=0.0)]),
-        "allowed": Case([STACK], params={"allowed": ["cach*"]}, before=[statefulset()]),
+        "deletion listed in allowed": Case([STACK], params={"allowed": ["cach*"]}, before=[statefulset()]),
         "Service deleted": Case([STACK], before=[service()]),
-        "ignored": Case(
+        "change listed in ignore_changes": Case(
             [Resource(**{**vars(claim(storageClassName="slow")), "ignore_changes": ["spec.storageClassName"]})],
             before=[claim()],
         ),
-        "retained": Case([STACK], before=[Resource(**{**vars(claim()), "retained": True})]),
-        "new": Case([statefulset()]),
+        "retain_on_delete": Case([STACK], before=[Resource(**{**vars(claim()), "retained": True})]),
+        "new StatefulSet": Case([statefulset()]),
         "Sentinels deleted": Case([STACK], before=sentinels(3.0)),
     },
     "slots-moved": {
-        "nothing moves": Case([topology(THIRDS)], params={"maxSlots": 0}, before=[topology(THIRDS)]),
+        "unchanged layout": Case([topology(THIRDS)], params={"maxSlots": 0}, before=[topology(THIRDS)]),
         "previously unassigned slots": Case(
             [topology(THIRDS)], params={"maxSlots": 0}, before=[topology({"s0": "0-5460"})]
         ),
-        "a new instance": Case([topology(THIRDS)], params={"maxSlots": 0}),
+        "new instance": Case([topology(THIRDS)], params={"maxSlots": 0}),
     },
 }

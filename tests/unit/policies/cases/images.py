@@ -18,11 +18,11 @@ BAD: Cases = {
             "image valkey/valkey:9.1.2, which has no digest",
             require="digest",
         ),
-        "a native sidecar": Case([sidecar()], ["container agent uses image python:3.13.1-slim"], {"require": "digest"}),
-        "an init container": one(
+        "native sidecar": Case([sidecar()], ["container agent uses image python:3.13.1-slim"], {"require": "digest"}),
+        "init container": one(
             pods(initContainers=[container("setup", image="valkey/valkey:9")]), "init container setup uses image"
         ),
-        "a CronJob": one(
+        "CronJob": one(
             resource(
                 "CronJob",
                 "backup",
@@ -35,20 +35,18 @@ BAD: Cases = {
             "floating tag edge",
         ),
         "version with latest suffix": one(with_server(image="valkey/valkey:9.1.2-latest"), "floating tag 9.1.2-latest"),
-        "a nightly build": one(
-            with_server(image="valkey/valkey:nightly-2025.10.11"), "floating tag nightly-2025.10.11"
-        ),
+        "nightly build": one(with_server(image="valkey/valkey:nightly-2025.10.11"), "floating tag nightly-2025.10.11"),
         "image volume": one(
             pods(volumes=[{"name": "modules", "image": {"reference": "acme/modules:edge"}}]),
             "volume modules uses image acme/modules:edge, which has the floating tag edge",
         ),
-        "a ReplicationController": one(
+        "ReplicationController": one(
             resource(
                 "ReplicationController", "cache", {"spec": {"template": {"spec": pod_spec(container(image="x:1"))}}}
             ),
             "floating tag 1",
         ),
-        "a PodTemplate": one(
+        "PodTemplate": one(
             resource("PodTemplate", "cache", {"template": {"spec": pod_spec(container(image="x:1"))}}),
             "floating tag 1",
         ),
@@ -90,9 +88,9 @@ BAD: Cases = {
 GOOD: Cases = {
     "image-pinned": {
         "minor version with require line": one(with_server(image="valkey/valkey:9.1-latest"), require="line"),
-        "a release": one(with_server(image="valkey/valkey:9.1.2-alpine")),
-        "a digest without a tag": one(with_server(image="valkey/valkey@sha256:" + "1" * 64), require="digest"),
-        "a registry's port is no tag": one(with_server(image="mirror.example:5000/valkey:9.1.2")),
+        "release": one(with_server(image="valkey/valkey:9.1.2-alpine")),
+        "digest without a tag": one(with_server(image="valkey/valkey@sha256:" + "1" * 64), require="digest"),
+        "registry with a port": one(with_server(image="mirror.example:5000/valkey:9.1.2")),
         "release with a base image version": one(with_server(image="valkey/valkey:9.1.2-alpine3.22")),
         "v prefix": one(with_server(image="acme/exporter:v1.74.0")),
         "release candidate": one(with_server(image="valkey/valkey:9.1.0-rc2")),
@@ -113,8 +111,8 @@ GOOD: Cases = {
     "approved-registries": {
         "no approved list": one(with_server(image="elsewhere.example/valkey:9.1.2")),
         **{
-            f"{of} is in {place}": one(with_server(image=of), registries=[place])
-            for of, place in (
+            f"{image} is in {registry}": one(with_server(image=image), registries=[registry])
+            for image, registry in (
                 ("docker.io/valkey/valkey:9.1.2", "valkey"),
                 ("index.docker.io/valkey/valkey:9.1.2", "valkey/valkey"),
                 ("valkey/valkey:9.1.2", "docker.io/valkey"),

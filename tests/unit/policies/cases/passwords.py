@@ -10,7 +10,7 @@ from tests.unit.policies.cases.case import Case, Cases, one
 from tests.unit.policies.objects import STACK, config_map, resource, with_server
 
 
-def probing(*command: str) -> Resource:
+def with_probe(*command: str) -> Resource:
     return with_server(livenessProbe={"exec": {"command": list(command)}})
 
 
@@ -25,7 +25,7 @@ BAD: Cases = {
             config_map("requirepass hunter2\n"), "valkey.conf contains a password in plain text (requirepass)"
         ),
         "legacy masterauth": one(config_map('masterauth "hunter2"\n'), "(masterauth)"),
-        "a user": one(config_map("user app on >hunter2 ~* +@all\n"), "(user)"),
+        "ACL user": one(config_map("user app on >hunter2 ~* +@all\n"), "(user)"),
         "sentinel auth-pass": one(config_map("sentinel auth-pass cache hunter2\n"), "(sentinel)"),
         "on the command line": one(
             with_server(command=["valkey-server", "--requirepass", "hunter2"]), "on its command line (--requirepass)"
@@ -36,8 +36,8 @@ BAD: Cases = {
         "in a script": one(
             with_server(command=["sh", "-c", "exec valkey-server --requirepass hunter2"]), "line (--requirepass)"
         ),
-        "probe command": one(probing("valkey-cli", "-a", "hunter2", "ping"), "on its command line (-a)"),
-        "probe script": one(probing("sh", "-c", "valkey-cli --pass hunter2 ping"), "command line (--pass)"),
+        "probe command": one(with_probe("valkey-cli", "-a", "hunter2", "ping"), "on its command line (-a)"),
+        "probe script": one(with_probe("sh", "-c", "valkey-cli --pass hunter2 ping"), "command line (--pass)"),
         "client auth variable": one(
             with_server(env=[{"name": "REDISCLI_AUTH", "value": "hunter2"}]), "in its environment (REDISCLI_AUTH)"
         ),
@@ -47,12 +47,12 @@ BAD: Cases = {
         "extra flags variable": one(
             with_server(env=[{"name": "VALKEY_EXTRA_FLAGS", "value": "--requirepass hunter2"}]), "(VALKEY_EXTRA_FLAGS)"
         ),
-        "a kubeconfig": Case(
+        "kubeconfig": Case(
             [STACK],
             ["has valkey:kubernetes.kubeconfig in plain text"],
             config={"valkey:kubernetes": json.dumps({"kubeconfig": "users:\n- user:\n    token: hunter2\n"})},
         ),
-        "a number": Case([STACK], ["has app:db.password"], config={"app:db": json.dumps({"password": 123456})}),
+        "numeric password": Case([STACK], ["has app:db.password"], config={"app:db": json.dumps({"password": 123456})}),
         "in the stack config": Case(
             [STACK],
             ["the stack config has app:adminPassword in plain text", "has app:db.users.0.password in plain text"],
@@ -61,11 +61,11 @@ BAD: Cases = {
                 "app:db": json.dumps({"users": [{"password": "hunter2", "passwordFile": "/x"}]}),
             },
         ),
-        "a URL on the command line": one(probing("valkey-cli", "-u", "valkey://u:hunter2@h", "ping"), "line (a URL)"),
-        "a variable of a script": one(probing("sh", "-c", "REDISCLI_AUTH=hunter2 valkey-cli ping"), "(REDISCLI_AUTH)"),
-        "without a space": one(probing("valkey-cli", "-ahunter2", "ping"), "on its command line (-a)"),
-        "by the command AUTH": one(probing("valkey-cli", "AUTH", "default", "hunter2"), "line (AUTH)"),
-        "CONFIG SET": one(probing("valkey-cli", "config", "set", "requirepass", "hunter2"), "line (config)"),
+        "URL on the command line": one(with_probe("valkey-cli", "-u", "valkey://u:hunter2@h", "ping"), "line (a URL)"),
+        "variable in a script": one(with_probe("sh", "-c", "REDISCLI_AUTH=hunter2 valkey-cli ping"), "(REDISCLI_AUTH)"),
+        "-a without a space": one(with_probe("valkey-cli", "-ahunter2", "ping"), "on its command line (-a)"),
+        "AUTH command": one(with_probe("valkey-cli", "AUTH", "default", "hunter2"), "line (AUTH)"),
+        "CONFIG SET": one(with_probe("valkey-cli", "config", "set", "requirepass", "hunter2"), "line (config)"),
         "in binary data": one(
             resource(
                 "ConfigMap",
@@ -90,15 +90,15 @@ BAD: Cases = {
             ["has valkey:instances.a.config.primaryauth"],
             config={"valkey:instances": json.dumps({"a": {"config": {"primaryauth": "hunter2"}}})},
         ),
-        "an exporter's option": one(with_server(args=["--redis.password=hunter2"]), "command line (--redis.password)"),
+        "exporter option": one(with_server(args=["--redis.password=hunter2"]), "command line (--redis.password)"),
         "option with one dash": one(with_server(args=["-redis.password", "hunter2"]), "line (-redis.password)"),
-        "a client in a script": one(
+        "client in a script": one(
             resource(
                 "ConfigMap", "cache-scripts", {"data": {"backup.sh": "#!/bin/sh\nvalkey-cli -a hunter2 --rdb /x\n"}}
             ),
             "backup.sh contains a password in plain text (-a)",
         ),
-        "a server in a script": one(
+        "server in a script": one(
             file("start.sh", "set -e\nexec valkey-server --requirepass hunter2\n"),
             "(--requirepass)",
         ),
@@ -107,8 +107,8 @@ BAD: Cases = {
             "valkey.env contains a password in plain text (VALKEY_PASSWORD)",
         ),
         "single-line env file": one(file("valkey.env", "VALKEY_PASSWORD=hunter2"), "(VALKEY_PASSWORD)"),
-        "a key with a dot": one(file("valkey.password", "hunter2"), "valkey.password contains a password"),
-        "a URL in a file": one(file("url.txt", "redis://:hunter2@cache:6379"), "url.txt contains a password"),
+        "key with a dot": one(file("valkey.password", "hunter2"), "valkey.password contains a password"),
+        "URL in a file": one(file("url.txt", "redis://:hunter2@cache:6379"), "url.txt contains a password"),
         "YAML": one(
             file("app.yaml", "valkey:\n  host: cache\n  password: hunter2 # ours\n"),
             "app.yaml contains a password in plain text (valkey.password)",
@@ -120,10 +120,10 @@ BAD: Cases = {
             "(password)",
         ),
         "ACL SETUSER": one(
-            probing("valkey-cli", "ACL", "SETUSER", "app", "on", ">hunter2", "~*"), "command line (ACL SETUSER)"
+            with_probe("valkey-cli", "ACL", "SETUSER", "app", "on", ">hunter2", "~*"), "command line (ACL SETUSER)"
         ),
         "CONFIG SET with several settings": one(
-            probing("valkey-cli", "CONFIG", "SET", "maxmemory", "1", "requirepass", "hunter2"), "line (CONFIG)"
+            with_probe("valkey-cli", "CONFIG", "SET", "maxmemory", "1", "requirepass", "hunter2"), "line (CONFIG)"
         ),
         "other secret variable names": one(
             with_server(
@@ -168,7 +168,7 @@ BAD: Cases = {
             "3.sh contains a password in plain text (VALKEY_PASSWORD)",
         ),
         "single-line JSON": one(file("app.json", '{"host": "x", "password": "hunter2"}'), "(password)"),
-        "a variable in a file": one(
+        "env variable in a YAML file": one(
             file("pod.yaml", "env:\n- name: VALKEY_PASSWORD\n  value: hunter2\n"), "(env.0.VALKEY_PASSWORD)"
         ),
         "passwords that resemble identifiers": Case(
@@ -184,7 +184,7 @@ BAD: Cases = {
             ["has app:dbPassword", "(VALKEY_PASSWORD)", "(REDISCLI_AUTH)"],
             config={"app:dbPassword": "admin-password"},
         ),
-        "several in a list": one(
+        "password lists": one(
             resource(
                 "ConfigMap",
                 "files",
@@ -208,9 +208,9 @@ BAD: Cases = {
 
 GOOD: Cases = {
     "no-plain-password": {
-        "empty": one(config_map('requirepass ""\nuser app on #0123 ~* +@all\n')),
-        "by a Secret": one(with_server(env=[{"name": "PASSWORD", "valueFrom": {"secretKeyRef": {"name": "s"}}}])),
-        "the name of a variable": one(
+        "empty requirepass and a password hash": one(config_map('requirepass ""\nuser app on #0123 ~* +@all\n')),
+        "secretKeyRef": one(with_server(env=[{"name": "PASSWORD", "valueFrom": {"secretKeyRef": {"name": "s"}}}])),
+        "variable reference": one(
             with_server(
                 command=["valkey-server", "--requirepass", "$(P)"],
                 env=[{"name": "PASSWORD", "value": "$(P)"}, {"name": "URL", "value": "redis://:$(P)@cache"}],
@@ -219,18 +219,20 @@ GOOD: Cases = {
         ),
         "template variable": one(config_map("requirepass ${PASSWORD}\nuser app on >${PASSWORD}\n")),
         "unrelated words that end in pass": Case([STACK], config={"app:bypass": "x", "app:compass": "north"}),
-        "a kubeconfig's path": Case([STACK], config={"valkey:kubernetes": json.dumps({"kubeconfig": "~/.kube/x"})}),
-        "the name of a Secret": Case(
+        "kubeconfig path": Case([STACK], config={"valkey:kubernetes": json.dumps({"kubeconfig": "~/.kube/x"})}),
+        "name of a Secret": Case(
             [STACK], config={"app:x": json.dumps({"passwordSecret": {"name": "s"}, "secretName": "s"})}
         ),
         "variable that names a Secret": one(with_server(env=[{"name": "PASSWORD_SECRET", "value": "cache-auth"}])),
-        "an empty one": Case([STACK], config={"app:password": ""}),
+        "empty config value": Case([STACK], config={"app:password": ""}),
         "script reads a file": one(
-            probing(
+            with_probe(
                 "sh", "-c", 'PASSWORD=$(cat /x) valkey-cli auth "$P" 2>/dev/null; valkey-cli -u "redis://:$P@h" ping'
             )
         ),
-        "command substitution": one(probing("sh", "-c", 'valkey-cli -a "$(cat /x)" ping; TOKEN=/x/$Y valkey-cli ping')),
+        "command substitution": one(
+            with_probe("sh", "-c", 'valkey-cli -a "$(cat /x)" ping; TOKEN=/x/$Y valkey-cli ping')
+        ),
         "boolean value": one(with_server(env=[{"name": "VALKEY_AUTH", "value": "true"}])),
         "names of Secrets": Case(
             [
@@ -284,14 +286,14 @@ GOOD: Cases = {
                 ]
             )
         ),
-        "handover token": Case(
+        "switchover token": Case(
             [STACK], config={"valkey:instances": json.dumps({"a": {"handover": {"to": "any", "token": "2026-12-20"}}})}
         ),
-        "the key of a Secret": Case(
+        "key of a Secret": Case(
             [STACK], config={"app:x": json.dumps({"auth": {"existingSecret": "x", "secretKey": "valkey-password"}})}
         ),
         "shell syntax after a variable": one(
-            probing("sh", "-c", 'r=$(valkey-cli ping -a "$P"); valkey-cli ACL SETUSER a on "#$HASH" >/dev/null')
+            with_probe("sh", "-c", 'r=$(valkey-cli ping -a "$P"); valkey-cli ACL SETUSER a on "#$HASH" >/dev/null')
         ),
         "non-secret values under secret-like keys": Case(
             [STACK],

@@ -31,7 +31,7 @@ BAD: Cases = {
             pods(securityContext={"seccompProfile": {"type": "RuntimeDefault"}}), "may run as root (runAsNonRoot"
         ),
         "no seccomp": one(pods(securityContext={"runAsNonRoot": True}), "no seccomp profile"),
-        "a writable root": one(
+        "writable root": one(
             with_server(securityContext=without("readOnlyRootFilesystem")), "readOnlyRootFilesystem is not true"
         ),
         "host port": one(with_server(ports=[{"containerPort": 6379.0, "hostPort": 6379.0}]), "(hostPort)"),
@@ -39,7 +39,7 @@ BAD: Cases = {
             with_server(securityContext={**security(), "windowsOptions": {"hostProcess": True}}),
             "(windowsOptions.hostProcess)",
         ),
-        "an unsafe sysctl": one(
+        "unsafe sysctl": one(
             pods(
                 securityContext={
                     **pod_spec()["securityContext"],
@@ -55,10 +55,10 @@ BAD: Cases = {
             with_server(securityContext={**security(), "seLinuxOptions": {"type": "spc_t"}}), "SELinux context"
         ),
         "unmasked /proc": one(with_server(securityContext={**security(), "procMount": "Unmasked"}), "(procMount)"),
-        "a native sidecar": one(
+        "native sidecar": one(
             sidecar(securityContext={**security(), "privileged": True}), "container agent is privileged"
         ),
-        "a probe of another host": one(
+        "probe targets another host": one(
             with_server(livenessProbe={"tcpSocket": {"host": "169.254.169.254", "port": 80.0}}),
             "(livenessProbe.tcpSocket.host)",
         ),

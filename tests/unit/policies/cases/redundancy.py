@@ -23,31 +23,29 @@ from tests.unit.policies.objects import (
 )
 
 
-def required(**changes: Any) -> dict[str, Any]:
+def required_anti_affinity(**changes: Any) -> dict[str, Any]:
     term = {"topologyKey": "kubernetes.io/hostname", **changes}
     return {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}
 
 
-def zones(labels: Mapping[str, str], **changes: Any) -> dict[str, Any]:
+def zone_spread(labels: Mapping[str, str], **changes: Any) -> dict[str, Any]:
     return {"topologyKey": "topology.kubernetes.io/zone", "labelSelector": {"matchLabels": labels}, **changes}
 
 
-WATCHER = container("watcher", command=["valkey-sentinel", "/etc/sentinel.conf"])
-LABELS_OF_PODS = ("spec", "template", "metadata", "labels")
-SERVERS, SENTINELS = ({**LABELS, "component": what} for what in ("server", "sentinel"))
+SERVERS, SENTINELS = ({**LABELS, "component": component} for component in ("server", "sentinel"))
 
 
 def template(labels: Mapping[str, str], *containers: dict[str, Any]) -> dict[str, Any]:
     return {"metadata": {"labels": labels}, "spec": pod_spec(*containers)}
 
 
-def part(component: str, replicas: float) -> Resource:
+def role_workload(component: str, replicas: float) -> Resource:
     """Return the primary or replica StatefulSet of a chart that separates them."""
     labels = {**LABELS, "app.kubernetes.io/component": component}
     return statefulset(f"cache-{component}", replicas=replicas, template=template(labels, container()))
 
 
-def budget_of_shard(number: str) -> Resource:
+def shard_budget(number: str) -> Resource:
     selector = {"matchLabels": {"shard": number}}
     return resource("PodDisruptionBudget", f"cache-s{number}", {"spec": {"maxUnavailable": 1.0, "selector": selector}})
 
@@ -60,14 +58,14 @@ def in_zones(*zones: str) -> dict[str, Any]:
 
 BAD: Cases = {
     "replicas-declared": {
-        "none": one(statefulset(replicas=1.0), "has no replica; the minimum is 1"),
-        "Kubernetes' default": one(statefulset(replicas=None), "has no replica"),
+        "no replicas": one(statefulset(replicas=1.0), "has no replica; the minimum is 1"),
+        "replicas unset": one(statefulset(replicas=None), "has no replica"),
         "too few": one(statefulset(replicas=2.0), "has 1 replica; the minimum is 2", minReplicas=2),
-        "of a ReplicaSet": one(
+        "ReplicaSet": one(
             resource("ReplicaSet", "cache", {"spec": {"replicas": 1.0, "template": {"spec": pod_spec()}}}),
             "has no replica",
         ),
-        "of a native sidecar": one(
+        "server as a native sidecar": one(
             statefulset(
                 replicas=1.0,
                 spec=pod_spec(
@@ -77,24 +75,26 @@ BAD: Cases = {
             ),
             "has no replica",
         ),
-        "replica workload scaled to zero": Case([part("primary", 1.0), part("replica", 0.0)], ["has no replica"]),
-        "a primary alone": one(part("primary", 1.0), "has no replica"),
-        "only a replica workload": one(part("replica", 1.0), "has no replica"),
+        "replica workload scaled to zero": Case(
+            [role_workload("primary", 1.0), role_workload("replica", 0.0)], ["has no replica"]
+        ),
+        "only a primary workload": one(role_workload("primary", 1.0), "has no replica"),
+        "only a replica workload": one(role_workload("replica", 1.0), "has no replica"),
         "cluster without replicas": Case(
             [statefulset(), config_map("cluster-enabled yes\n")],
             ["cluster of 3 Pods; 3 primaries with minReplicas 1 need 6"],
         ),
     },
     "sentinel-quorum": {
-        "two": Case(sentinels(2.0), ["Sentinel count is 2"]),
-        "an even number": Case(sentinels(4.0, "sentinel monitor cache h 6379 3"), ["Sentinel count is 4"]),
-        "quorum of a minority": Case(sentinels(5.0), ["the quorum is 2; it must be between 3 and 5"]),
+        "two Sentinels": Case(sentinels(2.0), ["Sentinel count is 2"]),
+        "even Sentinel count": Case(sentinels(4.0, "sentinel monitor cache h 6379 3"), ["Sentinel count is 4"]),
+        "minority quorum": Case(sentinels(5.0), ["the quorum is 2; it must be between 3 and 5"]),
         "quorum before other lines": Case(
             sentinels(3.0, "sentinel monitor c h 6379 1\nsentinel down-after-milliseconds c 5000"),
             ["the quorum is 1"],
         ),
         "quorum above the count": Case(sentinels(3.0, "sentinel monitor c h 6379 4"), ["the quorum is 4"]),
-        "sidecars of the servers": Case(
+        "two Sentinel sidecars": Case(
             [
                 statefulset(
                     replicas=2.0,
@@ -105,19 +105,21 @@ BAD: Cases = {
         ),
     },
     "anti-affinity": {
-        "none": one(pods(affinity=None), "no scheduling constraint spreads its Pods across nodes"),
-        "by another key": one(
+        "no affinity": one(pods(affinity=None), "no scheduling constraint spreads its Pods across nodes"),
+        "wrong topologyKey": one(
             pods(
                 affinity={"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "x"}]}}
             ),
             "across nodes",
         ),
-        "for other Pods": one(pods(affinity=required(labelSelector={"matchLabels": {"app": "x"}})), "across nodes"),
-        "for no Pods": one(pods(affinity=required()), "across nodes"),
-        "for Pods of another namespace": one(
-            pods(affinity=required(labelSelector={}, namespaces=["other"])), "across nodes"
+        "selects other Pods": one(
+            pods(affinity=required_anti_affinity(labelSelector={"matchLabels": {"app": "x"}})), "across nodes"
         ),
-        "only preferred where it is required": one(
+        "no labelSelector": one(pods(affinity=required_anti_affinity()), "across nodes"),
+        "selects another namespace": one(
+            pods(affinity=required_anti_affinity(labelSelector={}, namespaces=["other"])), "across nodes"
+        ),
+        "preferred with strength required": one(
             pods(
                 affinity={
                     "podAntiAffinity": {
@@ -132,16 +134,18 @@ BAD: Cases = {
         ),
     },
     "zone-spread": {
-        "none": one(pods(topologySpreadConstraints=[]), "no scheduling constraint spreads its Pods across zones"),
-        "of other Pods": one(pods(topologySpreadConstraints=[zones({"app": "x"})]), "across zones"),
+        "no spread constraint": one(
+            pods(topologySpreadConstraints=[]), "no scheduling constraint spreads its Pods across zones"
+        ),
+        "selects other Pods": one(pods(topologySpreadConstraints=[zone_spread({"app": "x"})]), "across zones"),
         "node affinity to several zones": one(
             pods(topologySpreadConstraints=[], affinity=in_zones("a", "b")), "across zones"
         ),
         "maxSkew allows a single zone": one(
-            pods(topologySpreadConstraints=[zones(LABELS, maxSkew=3.0)]), "across zones"
+            pods(topologySpreadConstraints=[zone_spread(LABELS, maxSkew=3.0)]), "across zones"
         ),
         "per-Pod matchLabelKeys": one(
-            pods(topologySpreadConstraints=[zones(LABELS, matchLabelKeys=["apps.kubernetes.io/pod-index"])]),
+            pods(topologySpreadConstraints=[zone_spread(LABELS, matchLabelKeys=["apps.kubernetes.io/pod-index"])]),
             "across zones",
         ),
         "ScheduleAnyway with strength required": one(
@@ -155,11 +159,11 @@ BAD: Cases = {
         ),
     },
     "disruption-budget": {
-        "none": Case([statefulset()], ["no PodDisruptionBudget selects its Pods"]),
+        "no PodDisruptionBudget": Case([statefulset()], ["no PodDisruptionBudget selects its Pods"]),
         "selects other Pods": Case(
             [statefulset(), budget(selector={"matchLabels": {"app": "other"}})], ["no PodDisruptionBudget selects"]
         ),
-        "by an expression": Case(
+        "matchExpressions do not match": Case(
             [statefulset(), budget(selector={"matchExpressions": [{"key": "app", "operator": "Exists"}]})],
             ["no PodDisruptionBudget selects"],
         ),
@@ -170,17 +174,17 @@ BAD: Cases = {
             [statefulset(), budget(maxUnavailable=None, minAvailable="0%")], ["allows 3 of 3 Pods"]
         ),
         "minAvailable 1": Case([statefulset(), budget(maxUnavailable=None, minAvailable=1.0)], ["allows 2 of 3 Pods"]),
-        "no bound": Case([statefulset(), budget(maxUnavailable=None)], ["allows 3 of 3 Pods"]),
+        "no maxUnavailable or minAvailable": Case([statefulset(), budget(maxUnavailable=None)], ["allows 3 of 3 Pods"]),
         "without a selector": Case([statefulset(), budget(selector=None)], ["no PodDisruptionBudget selects"]),
-        "of one shard of two": Case(
+        "covers one of two shards": Case(
             [shard("0"), shard("1"), budget(selector={"matchLabels": {"shard": "0"}})], ["no PodDisruptionBudget"]
         ),
-        "one for each shard": Case(
-            [shard("0"), shard("1"), *(budget_of_shard(number) for number in "01")],
+        "separate budget per shard": Case(
+            [shard("0"), shard("1"), *(shard_budget(number) for number in "01")],
             ["allows 2 of 6 Pods to be unavailable together with cache-s1"],
         ),
         "separate primary and replica workloads": Case(
-            [part("primary", 1.0), part("replica", 1.0)], ["no PodDisruptionBudget selects"]
+            [role_workload("primary", 1.0), role_workload("replica", 1.0)], ["no PodDisruptionBudget selects"]
         ),
     },
 }
@@ -190,8 +194,8 @@ GOOD: Cases = {
         "minReplicas 0": one(statefulset(replicas=1.0), minReplicas=0),
         "Sentinels need no replicas": Case(sentinels(1.0)),
         "paused": one(statefulset(replicas=0.0)),
-        "separate replica workload": Case([part("primary", 1.0), part("replica", 2.0)]),
-        "a cluster in one workload": Case([statefulset(replicas=6.0), config_map("cluster-enabled yes\n")]),
+        "separate replica workload": Case([role_workload("primary", 1.0), role_workload("replica", 2.0)]),
+        "cluster in one workload": Case([statefulset(replicas=6.0), config_map("cluster-enabled yes\n")]),
         "leader and follower role labels": Case(
             [
                 statefulset(f"cache-{role}", replicas=count, template=template({**LABELS, "role": role}, container()))
@@ -207,16 +211,17 @@ GOOD: Cases = {
         "separate workloads with an unknown label": Case(
             [
                 with_unknown(
-                    part("primary", 1.0), ("spec", "template", "metadata", "labels", "app.kubernetes.io/managed-by")
+                    role_workload("primary", 1.0),
+                    ("spec", "template", "metadata", "labels", "app.kubernetes.io/managed-by"),
                 ),
-                part("replica", 2.0),
+                role_workload("replica", 2.0),
             ]
         ),
     },
     "sentinel-quorum": {
-        "three": Case(sentinels(3.0)),
+        "three Sentinels": Case(sentinels(3.0)),
         "scaled to zero": Case(sentinels(0.0)),
-        "five": Case(sentinels(5.0, "sentinel monitor cache h 6379 3")),
+        "five Sentinels": Case(sentinels(5.0, "sentinel monitor cache h 6379 3")),
         "data servers are not counted": Case([statefulset(replicas=2.0)]),
         "Sentinel DaemonSet": one(
             resource(
@@ -237,8 +242,8 @@ GOOD: Cases = {
         ),
     },
     "anti-affinity": {
-        "a single Pod has no copies": one(statefulset(replicas=1.0, spec=pod_spec(affinity=None))),
-        "by a spread constraint": one(
+        "single Pod": one(statefulset(replicas=1.0, spec=pod_spec(affinity=None))),
+        "spread constraint by hostname": one(
             pods(
                 affinity=None,
                 topologySpreadConstraints=[{"topologyKey": "kubernetes.io/hostname", "labelSelector": {}}],
@@ -246,12 +251,16 @@ GOOD: Cases = {
             strength="required",
         ),
         "anti-affinity by zone": one(
-            pods(affinity=required(topologyKey="topology.kubernetes.io/zone", labelSelector={"matchLabels": LABELS})),
+            pods(
+                affinity=required_anti_affinity(
+                    topologyKey="topology.kubernetes.io/zone", labelSelector={"matchLabels": LABELS}
+                )
+            ),
             strength="required",
         ),
     },
     "zone-spread": {
-        "a single Pod": one(statefulset(replicas=1.0, spec=pod_spec(topologySpreadConstraints=[]))),
+        "single Pod": one(statefulset(replicas=1.0, spec=pod_spec(topologySpreadConstraints=[]))),
         "paused": one(statefulset(replicas=0.0, spec=pod_spec(topologySpreadConstraints=[]))),
         "pinned by nodeSelector": one(
             pods(topologySpreadConstraints=[], nodeSelector={"topology.kubernetes.io/zone": "a"})
@@ -259,7 +268,7 @@ GOOD: Cases = {
         "pinned by node affinity": one(pods(topologySpreadConstraints=[], affinity=in_zones("a"))),
     },
     "disruption-budget": {
-        "by an expression": Case(
+        "matchExpressions match": Case(
             [
                 statefulset(),
                 budget(

@@ -20,14 +20,14 @@ from tests.unit.policies.objects import (
 
 BAD: Cases = {
     "resources-declared": {
-        "nothing": one(
+        "no requests or limits": one(
             with_server(resources={}),
             "container server does not set resources.requests.cpu, resources.requests.memory, resources.limits.memory",
         ),
         "no limit": one(
             with_server(resources={"requests": MEMORY["requests"]}), "does not set resources.limits.memory"
         ),
-        "a native sidecar": one(sidecar(resources={}), "container agent does not set resources.requests.cpu"),
+        "native sidecar": one(sidecar(resources={}), "container agent does not set resources.requests.cpu"),
         "zero limit": one(
             with_server(resources={"requests": MEMORY["requests"], "limits": {"memory": "0"}}),
             "does not set resources.limits.memory",
@@ -37,7 +37,7 @@ BAD: Cases = {
     "maxmemory-below-limit": {
         "at the limit": Case([statefulset(), config_map("maxmemory 1gb\n")], ["maxmemory is 1073741824 bytes"]),
         "above maxPercent": Case([statefulset(), config_map("maxmemory 900mb\n")], ["80% of"], {"maxPercent": 80}),
-        "none": Case([statefulset(), config_map("port 6379\n")], ["memory limit but no maxmemory"]),
+        "no maxmemory": Case([statefulset(), config_map("port 6379\n")], ["memory limit but no maxmemory"]),
         "with an external ConfigMap for a sidecar": Case(
             [
                 statefulset(
@@ -68,7 +68,7 @@ BAD: Cases = {
             [statefulset(spec=pod_spec(container(command=["valkey-server", "--maxmemory", "2gb"]), volumes=[]))],
             ["maxmemory is 2147483648 bytes"],
         ),
-        "in a file of another name": Case(
+        "in a file without the .conf suffix": Case(
             [
                 with_server(command=["valkey-server", "/etc/valkey/valkey"]),
                 resource("ConfigMap", "cache-config", {"data": {"valkey": "maxmemory 2gb\n"}}),
@@ -108,7 +108,7 @@ BAD: Cases = {
             ],
             ["maxmemory is 2147483648 bytes"],
         ),
-        "of a native sidecar": Case(
+        "server as a native sidecar": Case(
             [
                 pods(
                     containers=[container("app", image="acme/app:1.0.0", command=["app"])],
@@ -117,7 +117,7 @@ BAD: Cases = {
             ],
             ["maxmemory is 2147483648 bytes"],
         ),
-        "of a second server": Case(
+        "second server container": Case(
             [pods(containers=[container(), container("other", args=["--maxmemory", "2gb"])]), config_map()],
             ["maxmemory is 2147483648 bytes"],
         ),
@@ -138,7 +138,7 @@ BAD: Cases = {
     },
     "grace-period": {
         "too short": one(pods(terminationGracePeriodSeconds=10.0), "is 10; the minimum is 60"),
-        "Kubernetes' default with a volume": one(pods(terminationGracePeriodSeconds=None), "is 30; the minimum is 60"),
+        "unset with a persistent volume": one(pods(terminationGracePeriodSeconds=None), "is 30; the minimum is 60"),
         "in memory": one(
             statefulset(spec=pod_spec(terminationGracePeriodSeconds=5.0), volumeClaimTemplates=[]),
             "is 5; the minimum is 30",
@@ -157,11 +157,11 @@ GOOD: Cases = {
         "Pod-level resources": one(statefulset(spec=pod_spec(container(resources={}), resources=MEMORY))),
     },
     "maxmemory-below-limit": {
-        "below": Case([statefulset(), config_map("maxmemory 900mb\n")]),
+        "below the limit": Case([statefulset(), config_map("maxmemory 900mb\n")]),
         "no memory limit": Case([with_server(resources={}), config_map("maxmemory 0\n")]),
         "external ConfigMap": Case([statefulset()]),
-        "a file that includes another": Case([statefulset(), config_map("include /etc/own.conf\n")]),
-        "by a variable": Case([with_server(args=["--maxmemory", "$(MAXMEMORY)"]), config_map()]),
+        "file that includes another": Case([statefulset(), config_map("include /etc/own.conf\n")]),
+        "set from a variable": Case([with_server(args=["--maxmemory", "$(MAXMEMORY)"]), config_map()]),
         "in binary data": Case(
             [
                 statefulset(),

@@ -11,24 +11,24 @@ from pathlib import Path
 
 from local.cluster.layout import Layout
 from tests.e2e.harness.environment import CHECKOUT, environment
-from tests.e2e.platform.host import remains
-from tests.e2e.platform.platform import Ran, local, variables
+from tests.e2e.platform.host import leftovers
+from tests.e2e.platform.platform import CommandResult, cli_environment, local
 
 # The delays after which `local up` is interrupted, in seconds.
-MOMENTS_S = (0.4, 0.8, 1.6, 3.2)
+INTERRUPT_DELAYS_S = (0.4, 0.8, 1.6, 3.2)
 
 
-class Own:
+class IsolatedCluster:
     """A local cluster with its own state directory, isolated from the shared cluster."""
 
     def __init__(self, state: Path) -> None:
         self.state = state
         self.folder = state / "valkey-local"
 
-    def run(self, *arguments: str) -> Ran:
+    def run(self, *arguments: str) -> CommandResult:
         return local(*arguments, state=self.state)
 
-    def up(self) -> Ran:
+    def up(self) -> CommandResult:
         result = self.run("up")
         assert result.code == 0, result.err
         status = self.run("status")
@@ -40,21 +40,21 @@ class Own:
         assert result.code == 0, result.err
 
     @property
-    def identity(self) -> str:
+    def cluster_id(self) -> str:
         return Layout(self.folder).id
 
     @property
     def device(self) -> str:
-        return self.identity.replace("valkey-local", "vk")
+        return self.cluster_id.replace("valkey-local", "vk")
 
-    def remains(self) -> list[str]:
-        return remains(self.state, self.identity)
+    def leftovers(self) -> list[str]:
+        return leftovers(self.state, self.cluster_id)
 
     def start(self, command: str) -> "subprocess.Popen[str]":
         return subprocess.Popen(
             [sys.executable, "-m", "local", command],
             cwd=CHECKOUT,
-            env=variables(self.state),
+            env=cli_environment(self.state),
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
@@ -67,12 +67,12 @@ class Own:
 
 
 @contextmanager
-def owned(folder: Path) -> Generator[Own]:
+def isolated_cluster(folder: Path) -> Generator[IsolatedCluster]:
     """Provide a separate cluster. Afterward, tear it down and assert that nothing remains."""
-    cluster = Own(folder / "state")
+    cluster = IsolatedCluster(folder / "state")
     yield cluster
     cluster.down()
-    assert cluster.remains() == []
+    assert cluster.leftovers() == []
 
 
 def interrupt(process: "subprocess.Popen[str]", after_s: float) -> None:
