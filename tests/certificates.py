@@ -21,10 +21,10 @@ DEFAULT_VALIDITY_HOURS = 30 * 24
 class Authority:
     """A CA that writes the certificates it issues to `folder`.
 
-    `ca` is the path of the CA certificate. With `says_what_for=False`, that certificate has no key usage extension.
+    `ca` is the path of the CA certificate. With `with_key_usage=False`, that certificate has no key usage extension.
     """
 
-    def __init__(self, folder: Path, *, says_what_for: bool = True) -> None:
+    def __init__(self, folder: Path, *, with_key_usage: bool = True) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         self._folder = folder
         self._key = ec.generate_private_key(ec.SECP256R1())
@@ -35,7 +35,7 @@ class Authority:
         builder = builder.add_extension(
             x509.SubjectKeyIdentifier.from_public_key(self._key.public_key()), critical=False
         )
-        builder = builder.add_extension(key_usage(sign_certificates=True), critical=True) if says_what_for else builder
+        builder = builder.add_extension(key_usage(sign_certificates=True), critical=True) if with_key_usage else builder
         certificate = builder.sign(self._key, hashes.SHA256())
         self.ca = folder / "ca.pem"
         self.ca.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))

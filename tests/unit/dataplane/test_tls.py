@@ -40,7 +40,7 @@ def test_one_that_should_have_been_renewed_says_when_it_runs_out(
 
 def test_an_authority_that_some_applications_refuse_is_told(tmp_path: Path) -> None:
     """As `openssl req -x509` makes one without more words: Python 3.13 takes none without its key usage."""
-    found = judge(certificates(Authority(tmp_path, says_what_for=False).secret("a")))
+    found = judge(certificates(Authority(tmp_path, with_key_usage=False).secret("a")))
     assert (found.problem, found.refused_by_some) == ("", "CA cert does not include key usage extension")
 
 
