@@ -234,7 +234,7 @@ def test_slots_of_a_shard_that_came_back_undeclared_take_consent(line: str) -> N
         fleet.resume(*fewer.members)
         blocked = scenes.blocked_reason(fleet, fewer)
         assert "slots 12288-16383 have no owner" in blocked.what
-        assert "Declare `shards: 4` again" in blocked.remedy
+        assert "Set `shards: 4` again" in blocked.remedy
 
 
 def test_forms_again_when_every_member_came_back_empty(line: str) -> None:

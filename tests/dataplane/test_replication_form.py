@@ -115,7 +115,7 @@ def test_a_silent_member_is_unreachable_and_not_absent() -> None:
         assert outcome.why is Why.NO_ANSWER
         status = report(spec_of(1, formed=True), view)
         assert (status.phase, status.primary) == (Phase.DEGRADED, "t-s0-0")
-        assert status.condition("MembersPresent").reason == "NoAnswer"
+        assert status.condition("MembersPresent").reason == "NoReply"
         dataset.servers[SECOND].thaw()
         assert datasets.primary_of(dataset, datasets.run(dataset)) == Member(0, 0)
 

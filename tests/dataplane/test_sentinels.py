@@ -27,7 +27,7 @@ def test_form_from_nothing_then_change_nothing_then_what_is_declared(line: str, 
         dataset.start()
         spec = dataset.spec
         status = report_sentinels(spec, dataset.look(spec))
-        assert [c.reason for c in status.conditions] == ["AllAnswer", "NotMonitoring", "NotMonitoring"]
+        assert [c.reason for c in status.conditions] == ["AllReachable", "NotMonitoring", "NotMonitoring"]
         reports = Told()
         view = dataset.run(spec, told=reports)
         dataset.assert_as_declared(spec, FIRST)

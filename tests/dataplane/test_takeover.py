@@ -37,7 +37,7 @@ def test_copies_take_over_when_declared_and_the_lost_come_back_as_replicas(line:
 
         reports = scenes.Told()
         with_takeover = replace(SPEC, takeover_after_s=1.0)
-        with pytest.raises(errors.DeadlineExceeded, match="running Pod"):
+        with pytest.raises(errors.DeadlineExceeded, match="Pod is running"):
             scenes.run(fleet, with_takeover, told=reports, deadline_s=15)
         assert any("CLUSTER FAILOVER TAKEOVER" in step for step in reports.done)
         for replica, gone in zip(replicas, lost, strict=True):

@@ -208,7 +208,7 @@ def test_a_frozen_primary_is_taken_over_from_and_taken_back(line: str) -> None:
         view = caught.value.view
         assert view is not None
         assert scenes.primaries(view)[0] == Member(0, 1)
-        assert report(SPEC, view).condition("MembersPresent").reason == "NoAnswer"
+        assert report(SPEC, view).condition("MembersPresent").reason == "NoReply"
         fleet.servers[Member(0, 0)].thaw()
         view = scenes.run(fleet)
         scenes.assert_ready(fleet, view)

@@ -284,8 +284,8 @@ def test_a_lost_node_is_named(api: Api, fake: FakeApi, tmp_path: Path) -> None:
 def test_causes_come_before_what_they_bring_about_and_nothing_is_said_twice() -> None:
     unknown = [Condition(kind, Status.UNKNOWN, "MembersMissing", "not known of s0-1") for kind in ("Serving", "Known")]
     conditions = (
-        Condition("Ready", Status.FALSE, "Converging", "s0-1: wait until it answers"),
-        Condition("MembersPresent", Status.FALSE, "NoAnswer", "s0-1: no answer"),
+        Condition("Ready", Status.FALSE, "Reconciling", "s0-1: wait until it answers"),
+        Condition("MembersPresent", Status.FALSE, "NoReply", "s0-1: no answer"),
         *unknown,
         Condition("PodsStarted", Status.FALSE, "NodeNotReady", "node2 is lost"),
     )
@@ -433,7 +433,7 @@ def test_what_was_seen_before_is_not_told_as_if_it_held_now(
     tmp_path: Path,
     paused: bool,  # noqa: FBT001
 ) -> None:
-    conditions = [Condition("Ready", Status.TRUE, "AsDeclared"), Condition("Serving", Status.FALSE, "Down")]
+    conditions = [Condition("Ready", Status.TRUE, "Reconciled"), Condition("Serving", Status.FALSE, "Down")]
     at = "2026-11-30T12:00:00Z"
     status = InstanceStatus(
         "Ready", conditions, declared=DesiredState(shards=1, replicas=0, paused=paused), observed_at=at

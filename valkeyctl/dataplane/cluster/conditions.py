@@ -125,23 +125,23 @@ def _phase(state: ClusterState, next_plan: Plan) -> Phase:
 
 def _ready(next_plan: Plan) -> Condition:
     if isinstance(next_plan, Done):
-        return Condition("Ready", Status.TRUE, "AsDeclared")
+        return Condition("Ready", Status.TRUE, "Reconciled")
     if isinstance(next_plan, Blocked):
         return Condition("Ready", Status.FALSE, "Blocked", f"{next_plan.reason}. {next_plan.remedy}".rstrip(". ") + ".")
     blocked = f"{next_plan.blocked.reason}. {next_plan.blocked.remedy}".rstrip(". ") + ". " if next_plan.blocked else ""
-    return Condition("Ready", Status.FALSE, "Converging", blocked + few(next_plan.describe()))
+    return Condition("Ready", Status.FALSE, "Reconciling", blocked + few(next_plan.describe()))
 
 
 def _members_present(state: ClusterState) -> Condition:
     missing = state.awaited
     if not missing:
-        return Condition("MembersPresent", Status.TRUE, "AllAnswer")
+        return Condition("MembersPresent", Status.TRUE, "AllReachable")
     absent = [str(member) for member, outcome in missing.items() if isinstance(outcome, Absent)]
     unreachable = {member: outcome for member, outcome in missing.items() if not isinstance(outcome, Absent)}
     parts = [f"no running Pod: {', '.join(absent)}"] if absent else []
     parts += [outcome.detail for outcome in unreachable.values()]
     reasons = {"".join(word.capitalize() for word in outcome.why.split()) for outcome in unreachable.values()}
-    reason = "PodAbsent" if absent else reasons.pop() if len(reasons) == 1 else "NoAnswer"
+    reason = "PodAbsent" if absent else reasons.pop() if len(reasons) == 1 else "NoReply"
     return Condition("MembersPresent", Status.FALSE, reason, few(parts))
 
 

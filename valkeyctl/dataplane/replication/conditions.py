@@ -89,11 +89,11 @@ def _phase(state: ReplicationState, planned: Plan[Action], primary: ServerView |
 
 def _ready(planned: Plan[Action]) -> Condition:
     if isinstance(planned, Done):
-        return Condition("Ready", Status.TRUE, "AsDeclared")
+        return Condition("Ready", Status.TRUE, "Reconciled")
     if isinstance(planned, Blocked):
         return Condition("Ready", Status.FALSE, "Blocked", _sentence(planned))
     blocked = f"{_sentence(planned.blocked)} " if planned.blocked else ""
-    return Condition("Ready", Status.FALSE, "Converging", blocked + few(planned.describe()))
+    return Condition("Ready", Status.FALSE, "Reconciling", blocked + few(planned.describe()))
 
 
 def _sentence(blocked: Blocked) -> str:
@@ -103,13 +103,13 @@ def _sentence(blocked: Blocked) -> str:
 def _members_present(state: ReplicationState) -> Condition:
     missing = {member: outcome for member, outcome in state.view.missing.items() if member in state.spec.members}
     if not missing:
-        return Condition("MembersPresent", Status.TRUE, "AllAnswer")
+        return Condition("MembersPresent", Status.TRUE, "AllReachable")
     absent = [str(member) for member, outcome in missing.items() if isinstance(outcome, Absent)]
     unreachable = [outcome for outcome in missing.values() if not isinstance(outcome, Absent)]
     parts = [f"no running Pod: {', '.join(absent)}"] if absent else []
     parts += [outcome.detail for outcome in unreachable]
     reasons = {"".join(word.capitalize() for word in outcome.why.split()) for outcome in unreachable}
-    reason = "PodAbsent" if absent else reasons.pop() if len(reasons) == 1 else "NoAnswer"
+    reason = "PodAbsent" if absent else reasons.pop() if len(reasons) == 1 else "NoReply"
     return Condition("MembersPresent", Status.FALSE, reason, few(parts))
 
 
@@ -214,9 +214,9 @@ def _sentinels_present(state: SentinelState) -> Condition:
     absent = [str(outcome.member) for outcome in outcomes if isinstance(outcome, Absent)]
     silent = [outcome.detail for outcome in outcomes if isinstance(outcome, Unreachable)]
     if not absent and not silent:
-        return Condition(PRESENT, Status.TRUE, "AllAnswer")
+        return Condition(PRESENT, Status.TRUE, "AllReachable")
     parts = [f"no running Pod: {', '.join(absent)}"] if absent else []
-    return Condition(PRESENT, Status.FALSE, "PodAbsent" if absent else "NoAnswer", few([*parts, *silent]))
+    return Condition(PRESENT, Status.FALSE, "PodAbsent" if absent else "NoReply", few([*parts, *silent]))
 
 
 def _sentinels_agree(state: SentinelState) -> Condition:
@@ -365,5 +365,5 @@ def together(
 
 def _not_ready(unhealthy: Sequence[Condition]) -> Condition:
     if not unhealthy:
-        return Condition("Ready", Status.FALSE, "Converging", "the Sentinels have not discovered each other yet")
+        return Condition("Ready", Status.FALSE, "Reconciling", "the Sentinels have not discovered each other yet")
     return not_ready(unhealthy)

@@ -73,7 +73,7 @@ def test_a_primary_that_is_left_alone_and_refuses_writes_is_told() -> None:
 def test_what_is_wrong_with_servers_stays_said() -> None:
     found = together(report(SPEC, gone(formed().view(), C)), SENTINELS, RIGHT, formed=True)
     assert found.phase is Phase.DEGRADED
-    assert found.conditions[0].reason == "Converging"
+    assert found.conditions[0].reason == "Reconciling"
 
 
 def test_a_failover_is_no_failure_until_whoever_works_on_it_gives_up() -> None:

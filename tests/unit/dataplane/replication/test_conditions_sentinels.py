@@ -14,7 +14,7 @@ from valkeyctl.dataplane.view import Absent
 def test_conditions() -> None:
     world = formed()
     view = world.view()
-    assert [c.reason for c in report_sentinels(SPEC, view).conditions] == ["AllAnswer", "AllAgree", "Reachable"]
+    assert [c.reason for c in report_sentinels(SPEC, view).conditions] == ["AllReachable", "AllAgree", "Reachable"]
     missing = report_sentinels(SPEC, silent_sentinel(view, 2))
     assert not missing.ready
     assert missing.condition(PRESENT).message == "sentinel-2: no answer"
