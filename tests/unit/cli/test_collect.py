@@ -292,7 +292,7 @@ def test_causes_come_before_what_they_bring_about_and_nothing_is_said_twice() ->
     seen = Overview("valkey", "sessions", "Degraded", conditions, todo=(PlanLine("s0-1: wait until it answers"),))
     lines = [
         "PodsStarted is False (NodeNotReady): node2 is lost",
-        "MembersPresent is False (NoAnswer): s0-1: no answer",
+        "MembersPresent is False (NoReply): s0-1: no answer",
         "Serving, Known are Unknown (MembersMissing): not known of s0-1",
     ]
     assert list(_condition_lines(seen)) == lines
