@@ -186,7 +186,7 @@ def pause(place: Place, desired: Pausing, engine: Engine, show_progress: Callabl
                 if not isinstance(error, Interrupted):  # After an interruption, the Lease may have a new holder.
                     _publish_paused(live.api, place, paused=False)
             raise
-    engine.info(f"paused writes, and replicas have caught up: {_describe_pods(len(instance.members))} can stop")
+    engine.info(f"paused writes; in-sync replicas have caught up: {_describe_pods(len(instance.members))} can stop")
 
 
 def wake(place: Place, desired: Pausing, engine: Engine, show_progress: Callable[[str], None]) -> None:

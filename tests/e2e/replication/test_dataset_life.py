@@ -160,7 +160,7 @@ def test_a_change_of_the_architecture_that_was_killed_is_ended_or_taken_back(san
         for architecture in way[:-1]:
             dataset.stack.configure({INSTANCE: small(architecture, **VOLUMES)})
             running = dataset.stack.start("up", "--yes", "--skip-preview")
-            running.until(lambda mark: "switch over" in mark, timeout_s=4 * RECOVERY_TIMEOUT_S)
+            running.until(lambda mark: bool(re.search(r"-\d+: switch over", mark)), timeout_s=4 * RECOVERY_TIMEOUT_S)
             running.kill()
             dataset.stack.cancel()
         dataset.stack.configure({INSTANCE: small(way[-1], **VOLUMES)})

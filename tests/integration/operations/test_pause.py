@@ -270,7 +270,7 @@ def test_a_replica_that_does_not_come_is_told_of_and_not_waited_for_for_ever(
     scene.fleet.stop(replica)
     assert prepare(scene, paused=True)
     told = capsys.readouterr().err
-    assert f"not in sync: {replica}: wait until it has all that" in told
+    assert f"not in sync: {replica}: wait until it has caught up" in told
     assert not takes_writes(scene, Member(1, 1 - replica.ordinal))
 
 
