@@ -130,7 +130,7 @@ def test_without_a_word_of_an_agent_its_log_is_pointed_to(scene: Scene) -> None:
 
 
 def test_a_setting_that_the_server_does_not_have_differs(scene: Scene) -> None:
-    declaration = replace(scene.session.declaration, live_settings={**DECLARED, "new-thing": "1"})
+    declaration = replace(scene.session.declaration, settings={"live": {**DECLARED, "new-thing": "1"}})
     scene.session = replace(scene.session, declaration=declaration)
     with pytest.raises(SettingsDiffer, match="new-thing on s0-0 is not reported"):
         scene.check()
@@ -149,6 +149,6 @@ def test_a_pod_of_the_former_template_is_only_warned_of(scene: Scene) -> None:
 
 
 def test_what_is_declared_by_nobody_is_not_asked(scene: Scene) -> None:
-    scene.session = replace(scene.session, declaration=replace(scene.session.declaration, live_settings={}))
+    scene.session = replace(scene.session, declaration=replace(scene.session.declaration, settings={"live": {}}))
     scene.fake.close()
     assert scene.check() == []
